@@ -1,5 +1,7 @@
 #!/usr/bin/env python3
-"""Checks that the layers of node/shard use only those below them, by path or through a method of `Shard`.
+"""Checks that the layers of node/shard import only those below them, and that the largest types do not spread again.
+
+A method needs no import. So only the lowest layer may give `Shard` methods, and then the imports tell all.
 
 Prints each violation as `file:line: reason` and exits with 1 if there is one.
 """
@@ -9,7 +11,8 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-SOURCES = Path(__file__).resolve().parent.parent / "node/shard/src"
+ROOT = Path(__file__).resolve().parent.parent
+SOURCES = ROOT / "node/shard/src"
 # From the bottom up. `lib.rs` holds them together, and belongs to none.
 LAYERS = [
     ["state", "group", "work", "derived", "kinds", "reports"],
@@ -18,7 +21,8 @@ LAYERS = [
     ["messaging", "maintenance", "table"],
 ]
 LEVELS = {module: level for level, modules in enumerate(LAYERS) for module in modules}
-SHARD_METHODS = re.compile(r"^impl Shard \{.*?^\}", re.MULTILINE | re.DOTALL)
+# Each type with its crate's sources, and the number of files there that may implement it.
+FILES_MAX = [("Executor", SOURCES, 3), ("Operations", ROOT / "gateway/core/src", 1)]
 PATH = re.compile(r"\b(crate::|(?:super::)+)(\{[^;]*\}|\w+)")
 
 
@@ -26,33 +30,44 @@ def module_of(file: Path) -> str:
     return file.relative_to(SOURCES).parts[0].removesuffix(".rs")
 
 
-def uses(file: Path, code: str, methods: dict[str, str]) -> Iterator[tuple[int, str]]:
+def uses(file: Path, code: str) -> Iterator[tuple[int, str]]:
     """Yields the offset and the module of each use of a top-level module."""
     depth = len(file.relative_to(SOURCES).parts) - (file.name == "mod.rs")
     for path in PATH.finditer(code):
         if path[1] == "crate::" or path[1].count("super") == depth:
             yield from ((path.start(), name) for name in re.findall(r"(?:^|[{,])\s*(\w+)", path[2]))
-    own = [block.span() for block in SHARD_METHODS.finditer(code)]
-    for call in re.finditer(r"\b(self|shard)\s*\.(\w+)\(", code):
-        if call[2] in methods and (call[1] == "shard" or any(start < call.start() < end for start, end in own)):
-            yield call.start(), methods[call[2]]
 
 
-def violations() -> Iterator[str]:
-    files = [file for file in sorted(SOURCES.rglob("*.rs")) if module_of(file) != "lib"]
-    codes = {file: re.sub(r"//.*", "", file.read_text()) for file in files}
-    blocks = [(file, block) for file, code in codes.items() for block in SHARD_METHODS.findall(code)]
-    methods = {name: module_of(file) for file, block in blocks for name in re.findall(r"\bfn (\w+)", block)}
-    for file, code in codes.items():
-        own = module_of(file)
+def implementing(name: str, sources: Path) -> list[Path]:
+    """Returns the files that give the type methods of its own."""
+    block = re.compile(rf"^\s*impl(<.*>)? (\w+::)*{name}\b(?!.* for )", re.MULTILINE)
+    return [file for file in sorted(sources.rglob("*.rs")) if block.search(file.read_text())]
+
+
+def spread_types() -> Iterator[str]:
+    for file in implementing("Shard", SOURCES):
+        if module_of(file) not in ("lib", "state"):
+            yield f"{file}:1: only lib.rs and state/ may implement `Shard`; write a function that takes the shard"
+    for name, sources, files_max in FILES_MAX:
+        files = implementing(name, sources)
+        if not 1 <= len(files) <= files_max:
+            names = ", ".join(str(file.relative_to(sources)) for file in files)
+            yield f"{sources}:1: `{name}` must be implemented in 1 to {files_max} files, not in [{names}]"
+
+
+def upward_imports() -> Iterator[str]:
+    for file in sorted(SOURCES.rglob("*.rs")):
+        own, code = module_of(file), re.sub(r"//.*", "", file.read_text())
+        if own == "lib":
+            continue
         if own not in LEVELS:
             yield f"{file}:1: `{own}` is in no layer; add it to {Path(__file__).name}"
             continue
-        for offset, used in uses(file, code, methods):
+        for offset, used in uses(file, code):
             if LEVELS.get(used, 0) > LEVELS[own]:
                 line = code.count("\n", 0, offset) + 1
                 yield f"{file}:{line}: `{own}` uses `{used}`, which is in a higher layer"
 
 
 if __name__ == "__main__":
-    sys.exit("\n".join(violations()) or None)
+    sys.exit("\n".join([*upward_imports(), *spread_types()]) or None)

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use berth_node_shard::group::Group;
+use berth_node_shard::reads::event_check::{lacks_any, last_events};
 use berth_node_shard::state::incarnation::is_of_earlier_incarnation;
 use berth_node_shard::{SYSTEM_SHARD, Shard};
 use berth_node_storage::journal::{Journal, Payload};
@@ -88,7 +89,7 @@ impl LastCopy {
             }
             end = start;
         }
-        Ok(self.shard.last_events(keys.into_iter().collect()).await?)
+        Ok(last_events(&self.shard, keys.into_iter().collect()).await?)
     }
 
     async fn ask(&self, leader: NodeId, check: EventCheck) -> Option<bool> {
@@ -112,5 +113,5 @@ pub(super) async fn lacks_events(shard: &Shard, group: &dyn Group, check: EventC
     if applied < check.applied && !group.confirm(group.term()?).await {
         return None;
     }
-    shard.lacks_any(check.events).await.ok()
+    lacks_any(shard, check.events).await.ok()
 }

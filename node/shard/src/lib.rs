@@ -1,6 +1,7 @@
 //! One shard on one node. It knows neither sockets nor the consensus library.
 //!
-//! The crate has four layers. Each imports only from those before it, which `.ci/layers.py` checks.
+//! The crate has four layers. Each imports only from those before it, and only the first gives [`Shard`] methods, which
+//! `.ci/layers.py` checks.
 //!
 //! 1. [`state`] has what every replica applies, and [`group`] is the seam to consensus. [`reports`] has the
 //!    telemetry of decisions.
@@ -24,7 +25,14 @@ use std::sync::Arc;
 use berth_node_storage::store::Store;
 use berth_shared::ids::ShardId;
 use berth_shared::seam::Seams;
+use executor::agenda::attempts::Attempts;
+use executor::agenda::awaited_claims::AwaitedClaims;
+use executor::agenda::costs::Costs;
+use executor::agenda::setbacks::Setbacks;
+use executor::family::busy::BusiestFamily;
+use executor::shedding::Shedder;
 use kinds::{Kinds, Program};
+use parking_lot::Mutex;
 use state::machine::Machine;
 use state::residency::Residency;
 use work::Work;
@@ -32,8 +40,8 @@ use work::Work;
 pub use berth_shared::ids::SYSTEM_SHARD;
 pub use state::{derived, kinds};
 
-/// A shard, shared by all its users on this node. It holds the layers' states together, and each layer adds its own methods. Only
-/// its asynchronous locks are held across an await.
+/// A shard, shared by all its users on this node. It holds the layers' states together. Only [`state`] gives it methods; the
+/// layers above have their own types and functions. Only its asynchronous locks are held across an await.
 #[derive(Debug)]
 pub struct Shard {
     pub work: Work,
@@ -42,7 +50,14 @@ pub struct Shard {
     seams: Seams,
     state: state::Local,
     reads: reads::Caches,
-    executor: executor::Shared,
+    // The executor shares these with the node and with background tasks.
+    /// The running attempts of the shard's calls.
+    pub attempts: Attempts,
+    pub setbacks: Setbacks,
+    pub shedder: Shedder,
+    pub busiest_family: BusiestFamily,
+    awaited_claims: AwaitedClaims,
+    costs: Mutex<Costs>,
 }
 
 impl Shard {
@@ -62,7 +77,12 @@ impl Shard {
             seams,
             state: state::Local::new(machine, program, kinds, residency),
             reads: reads::Caches::default(),
-            executor: executor::Shared::default(),
+            attempts: Attempts::default(),
+            setbacks: Setbacks::default(),
+            shedder: Shedder::default(),
+            busiest_family: BusiestFamily::default(),
+            awaited_claims: AwaitedClaims::default(),
+            costs: Mutex::default(),
         });
         shard.state.residency.register(&shard);
         shard.report(&shard.machine());

@@ -82,14 +82,14 @@ pub(crate) async fn follow_step(links: &Links, clock: &NodeClock, seams: &Seams)
             while !hosted.shard.first_due_micros().await.is_ok_and(|first| first.is_none_or(|at| at > until)) {
                 seams.spawner.sleep(DUE_INTERVAL).await;
             }
-            if hosted.shard.take_overdue_micros().is_none_or(|at| at > now) {
+            if hosted.shard.setbacks.overdue_micros.lock().take().is_none_or(|at| at > now) {
                 break;
             }
             // A timer is catching up, and rings again after a pause.
             seams.spawner.sleep(TIMER_INTERVAL_MIN).await;
             until = clock.wall_micros();
         }
-        failed = failed.or(hosted.shard.take_failed_due());
+        failed = failed.or(hosted.shard.setbacks.failed_due.lock().take());
     }
     failed
 }

@@ -94,7 +94,7 @@ pub(crate) fn observe(page: &Metrics, table: &Arc<ShardTable>, seams: &Seams) {
 impl Work {
     fn oldest(self, table: &ShardTable, now_micros: u64) -> Option<Oldest> {
         let of_shards = owned(table).filter_map(|hosted| {
-            let held = hosted.shard.setbacks().held_timer.get(now_micros).filter(|_| matches!(self, Self::Timer));
+            let held = hosted.shard.setbacks.held_timer.get(now_micros).filter(|_| matches!(self, Self::Timer));
             let (micros, entity) = self.oldest_in(&hosted.shard.machine().agenda).into_iter().chain(held).min()?;
             let is_known = hosted.shard.registry().get(entity.kind()).is_some();
             Some(Oldest { seconds: now_micros.saturating_sub(micros) / 1_000_000, entity, is_known })

@@ -119,7 +119,7 @@ pub(crate) fn setbacks(table: &ShardTable, now: BootInstant) -> Vec<Finding> {
     };
 
     let replicas = table.all();
-    let all = replicas.iter().map(|hosted| hosted.shard.setbacks());
+    let all = replicas.iter().map(|hosted| &hosted.shard.setbacks);
     let (timers, messages) = all.map(|own| (own.failed_timers.get(), own.dropped_messages.get())).unzip();
 
     let failed = recent_kinds(timers, FAILED_TIMER_SHOWN).map(|kinds| {
@@ -134,7 +134,7 @@ pub(crate) fn setbacks(table: &ShardTable, now: BootInstant) -> Vec<Finding> {
 
 /// Names the entities whose results were dropped, the latest first.
 fn dropped_results(replicas: &[Arc<Replica>], now: BootInstant) -> Option<Finding> {
-    let all = replicas.iter().flat_map(|hosted| hosted.shard.setbacks().dropped_results.get());
+    let all = replicas.iter().flat_map(|hosted| hosted.shard.setbacks.dropped_results.get());
     let mut recent: Vec<_> = all.filter(|(time, _)| now < *time + DROPPED_SHOWN).collect();
     recent.sort_by(|one, other| other.cmp(one));
 

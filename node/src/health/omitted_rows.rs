@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 
 use super::messages::owned;
 use super::notices::Notices;
+use crate::shard::maintenance::derived::omitted::omitted_entities;
 use crate::shard::table::ShardTable;
 
 const INTERVAL: Duration = Duration::from_secs(30);
@@ -30,7 +31,7 @@ async fn run(table: Arc<ShardTable>, text: Arc<Mutex<Option<String>>>, seams: Se
         let (mut shards, mut named): (Vec<_>, Vec<String>) = (owned(&table).collect(), Vec::new());
         while let Some(hosted) = shards.pop().filter(|_| named.len() < NAMED_MAX) {
             // A read fails while a snapshot is installed, and the next round repeats it.
-            let found = hosted.shard.omitted_entities().await.unwrap_or_default();
+            let found = omitted_entities(&hosted.shard).await.unwrap_or_default();
             named.extend(found.iter().map(|(key, field)| format!("{} ({field})", key.as_str().escape_debug())));
         }
 

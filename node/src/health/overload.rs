@@ -16,13 +16,16 @@ const NAMED_MAX: usize = 5;
 /// Passes a gateway's report to the shards that it concerns.
 pub(crate) fn note(shard_table: &ShardTable, report: Overload<'_>, now: BootInstant) {
     for hosted in owned(shard_table).filter(|hosted| report.shard.is_none_or(|shard| shard == hosted.shard.id())) {
-        hosted.shard.note_overload(report, now);
+        hosted.shard.shedder.note_overload(report, now);
     }
 }
 
 /// The owned shards whose requests have recently been refused.
 pub(crate) fn overloaded_shards(shard_table: &ShardTable, now: BootInstant) -> Vec<u16> {
-    owned(shard_table).filter(|hosted| hosted.shard.is_overloaded(now)).map(|hosted| hosted.shard.id().0).collect()
+    owned(shard_table)
+        .filter(|hosted| hosted.shard.shedder.is_overloaded(now))
+        .map(|hosted| hosted.shard.id().0)
+        .collect()
 }
 
 /// The source of the node's finding.
@@ -32,7 +35,8 @@ pub(crate) fn source(shard_table: &Arc<ShardTable>, seams: &Seams) -> impl Fn() 
     move || {
         let now = clock.now();
         let shards = Some(overloaded_shards(&table, now)).filter(|shards| !shards.is_empty())?;
-        let sources: BTreeSet<String> = owned(&table).flat_map(|hosted| hosted.shard.overload_sources(now)).collect();
+        let sources: BTreeSet<String> =
+            owned(&table).flat_map(|hosted| hosted.shard.shedder.overload_sources(now)).collect();
         let sources: Vec<String> = sources.into_iter().take(NAMED_MAX).collect();
 
         let text = format!(

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use berth_shared::views::finding::{Code, Finding};
 
+use crate::shard::maintenance::jobs::trimming::kinds_with_paused_retention;
+use crate::shard::maintenance::unread::unread_values;
 use crate::shard::state::refold::Refolds;
 use crate::shard::table::ShardTable;
 
@@ -26,8 +28,8 @@ pub(crate) fn findings(shard_table: &ShardTable, renewal_time: Duration) -> Vec<
             total.healed += refolds.healed;
             total.adopted += refolds.adopted;
         }
-        unread.extend(hosted.shard.unread_values());
-        paused.extend(hosted.shard.kinds_with_paused_retention());
+        unread.extend(unread_values(&hosted.shard));
+        paused.extend(kinds_with_paused_retention(&hosted.shard));
     }
 
     let mut findings = Vec::new();

@@ -64,7 +64,11 @@ impl ShardSizes {
             let largest = self.known.lock().get(&hosted.shard.part()).and_then(|size| size.largest_family.clone());
             let large = largest.filter(|(bytes, root)| *bytes > limit_bytes && registry.has_children(root.kind()));
             let large = large.map(|(bytes, root)| (root, Excess::Size { bytes, limit_bytes }));
-            let busy = hosted.shard.busiest_family().map(|(root, percent)| (root, Excess::Load { percent }));
+            let busy = hosted
+                .shard
+                .busiest_family
+                .get(hosted.shard.seams().clock.now())
+                .map(|(root, percent)| (root, Excess::Load { percent }));
             heavy.extend(large.into_iter().chain(busy).map(|(root, excess)| HeavyFamily { root, shard, excess }));
         }
         heavy

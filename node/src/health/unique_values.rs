@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use berth_shared::views::finding::{Code, Finding};
 
 use super::messages::owned;
+use crate::shard::maintenance::jobs::claiming::{claim_marks, unclaimed_fields};
 use crate::shard::table::ShardTable;
 
 /// Limit on the entities that a finding names.
@@ -13,10 +14,10 @@ const NAMED_MAX: usize = 5;
 pub(crate) fn findings(table: &ShardTable) -> Vec<Finding> {
     let (mut running, mut unclaimed, mut has_more) = (BTreeSet::new(), Vec::new(), false);
     for hosted in owned(table) {
-        for (kind, mark) in hosted.shard.claim_marks() {
+        for (kind, mark) in claim_marks(&hosted.shard) {
             running.extend(mark.after.map(|_| kind));
             unclaimed.extend(mark.unclaimed.iter().map(|id| {
-                let fields = hosted.shard.unclaimed_fields(kind, id).map(|fields| format!(" ({fields})"));
+                let fields = unclaimed_fields(&hosted.shard, kind, id).map(|fields| format!(" ({fields})"));
                 format!("{kind}/{}{}", id.escape_debug(), fields.unwrap_or_default())
             }));
             has_more |= mark.has_more;

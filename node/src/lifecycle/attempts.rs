@@ -23,9 +23,8 @@ pub(crate) async fn finish(shard_tables: &[&ShardTable], deadline: Duration, sea
     let (began, mut has_said) = (seams.clock.now(), false);
     loop {
         let now = seams.clock.now();
-        let busy = |table: &&ShardTable| {
-            table.all().iter().filter(|hosted| !hosted.shard.attempts().pause(now, PAUSE)).count()
-        };
+        let busy =
+            |table: &&ShardTable| table.all().iter().filter(|hosted| !hosted.shard.attempts.pause(now, PAUSE)).count();
         let shards: usize = shard_tables.iter().map(busy).sum();
         if shards == 0 {
             return;
@@ -72,5 +71,5 @@ pub(crate) async fn finish_together(standing: &Standing, deadline: Duration, sea
 
 /// Lets hand-offs proceed although attempts are running.
 pub(crate) fn abandon(shard_table: &ShardTable) {
-    shard_table.all().iter().for_each(|hosted| hosted.shard.attempts().abandon());
+    shard_table.all().iter().for_each(|hosted| hosted.shard.attempts.abandon());
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use berth_shared::seam::Seams;
 
 use crate::shard::derived::Definitions;
+use crate::shard::maintenance::derived::backfill::needs_backfill;
 use crate::shard::maintenance::driver::{Driver, Name, Queue};
 use crate::shard::maintenance::jobs::Backfilling;
 use crate::shard::table::{Replica, ShardTable};
@@ -63,7 +64,7 @@ impl Backfill {
     /// The replicas with work. Those that requests are waiting for come first.
     fn due(&self) -> Vec<Arc<Replica>> {
         let mut due = self.shard_table.all();
-        due.retain(|hosted| hosted.shard.needs_backfill());
+        due.retain(|hosted| needs_backfill(&hosted.shard));
         due.sort_by_cached_key(|hosted| (!hosted.shard.is_building(), hosted.group.term().is_none()));
         due
     }

@@ -7,6 +7,7 @@ use berth_shared::seam::Seams;
 
 use crate::shard::maintenance::driver::{Driver, Name, Queue};
 use crate::shard::maintenance::jobs::Recounting;
+use crate::shard::maintenance::jobs::recounting::needs_recount;
 use crate::shard::table::ShardTable;
 
 /// Interval at which replicas are looked through.
@@ -16,7 +17,7 @@ pub(crate) async fn run(driver: Driver, shard_table: Arc<ShardTable>, seams: Sea
     let mut queue = Queue::default();
     loop {
         let mut due = shard_table.all();
-        due.retain(|hosted| hosted.shard.needs_recount());
+        due.retain(|hosted| needs_recount(&hosted.shard));
         for hosted in due {
             queue.run(driver.pass(&hosted.shard, Name::Recounting, "", Recounting(hosted.shard.clone()))).await;
         }

@@ -31,6 +31,7 @@ use crate::shard::Shard;
 use crate::shard::executor::command::{self, Action, Ahead, Answer, Command};
 use crate::shard::executor::shedding::Arrival;
 use crate::shard::kinds::penalties::{DELETION, ERASURE, MERGE};
+use crate::shard::reads::survival;
 use crate::shard::reports::{OpenReport, Origin, Subject, UNKNOWN, failure_of};
 use crate::shard::table::Replica;
 
@@ -155,7 +156,7 @@ impl Service {
             attempt: execute.attempt,
             wants_state: execute.wants_state,
             deadline,
-            answer: answer.reported(report).admitted(hosted.shard.admit(arrival)),
+            answer: answer.reported(report).admitted(hosted.shard.shedder.admit(arrival)),
         };
         self.pass_on(submission, command, execute, hosted);
     }
@@ -176,14 +177,14 @@ impl Service {
         now: BootInstant,
     ) -> Result<(Room, EntityPermit), &'static str> {
         let Some(room) = self.backlog.enter(execute.body) else {
-            shard.note_excess();
+            shard.shedder.note_excess();
             return Err("the node has reached its limit of pending commands");
         };
         let Some(permit) = self.permits.enter(key) else {
             if shard.registry().is_in_family(key.kind()) {
                 self.refused.note(key, now);
             }
-            shard.note_excess();
+            shard.shedder.note_excess();
             return Err("too many commands wait for this entity or its family");
         };
         Ok((room, permit))
@@ -194,7 +195,8 @@ impl Service {
     fn pass_on(&self, submission: Submission, mut command: Command, execute: &Execute<'_>, hosted: Arc<Replica>) {
         let mut is_resolved = !command.precondition.has_tags();
         if !is_resolved
-            && let Some(plain) = hosted.shard.resolve_at_once(self.cluster, &command.key, &command.precondition)
+            && let Some(plain) =
+                survival::resolve_at_once(&hosted.shard, self.cluster, &command.key, &command.precondition)
         {
             (command.precondition, is_resolved) = (plain, true);
         }

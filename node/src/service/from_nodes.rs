@@ -16,6 +16,7 @@ use crate::cluster::reconcile::{Admission, prepare_split};
 use crate::record::Delivery;
 use crate::recovery::survey::Holding;
 use crate::repair::confirming;
+use crate::shard::maintenance::warming;
 use crate::shard::messaging::relay::Receipt;
 use crate::transport::poll::Greeting;
 use crate::transport::wire::NodeRequest;
@@ -187,7 +188,7 @@ impl Service {
             keys.iter().take(WARMED_MAX).filter_map(|(kind, id)| EntityKey::new(kind, id).ok()).collect();
         let Some(hosted) = self.shard_table.get(shard) else { return send(reply, &()) };
         self.seams.spawner.spawn(async move {
-            if let Err(error) = hosted.shard.prepare_to_own(&keys).await {
+            if let Err(error) = warming::prepare_to_own(&hosted.shard, &keys).await {
                 tracing::warn!(%shard, %error, "cannot prepare for a hand-off");
             }
             send(reply, &());

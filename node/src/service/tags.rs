@@ -15,6 +15,7 @@ use berth_shared::seam::BootInstant;
 use super::Service;
 use super::answering::Answering;
 use crate::shard::executor::command::Command;
+use crate::shard::reads::survival;
 use crate::shard::reads::survival::Resolved;
 use crate::shard::table::Replica;
 
@@ -66,7 +67,7 @@ impl Service {
         let cluster = self.cluster;
         self.seams.spawner.spawn(async move {
             let (key, asked) = (command.key.clone(), command.precondition.clone());
-            match hosted.shard.resolve(cluster, &key, &asked).await {
+            match survival::resolve(&hosted.shard, cluster, &key, &asked).await {
                 Ok(Resolved { precondition, misfit }) => {
                     command.precondition = precondition;
                     if let Some((version, why)) = misfit.and_then(|(version, why)| Some((version, why.explanation()?)))

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use berth_node_shard::SYSTEM_SHARD;
 use berth_node_shard::group::{Change, Observed};
 use berth_node_shard::maintenance::hand_off::{self, hand_off};
+use berth_node_shard::maintenance::warming;
 use berth_node_shard::table::{Replica, ShardTable};
 use berth_node_transport::peers::Peers;
 use berth_node_transport::wire::NodeRequest;
@@ -214,7 +215,7 @@ impl Reconciler {
         let Some(track) = memory.tracks.get_mut(&shard) else { return };
         // The next owner would repeat running calls. Shards wait for theirs together, before it is their turn.
         let awaits_calls =
-            step.name() == HAND_OFF && now >= track.not_before && !hosted.shard.attempts().pause(now, CALLS_PAUSE);
+            step.name() == HAND_OFF && now >= track.not_before && !hosted.shard.attempts.pause(now, CALLS_PAUSE);
         let is_full = awaits_calls
             || steps.len() >= STEPS_MAX
             || (step.name() == HAND_OFF && hand_offs >= hand_offs_max(memory.nodes.round_trip))
@@ -466,7 +467,7 @@ async fn change(hosted: &Replica, term: Term, change: Change) -> Ended {
 /// Has the new owner load the shard's busiest entities, and hands the shard over.
 async fn hand_over(hosted: &Replica, to: NodeId, peers: &Peers, seams: &Seams, metrics: &Metrics) -> Ended {
     let shard = hosted.shard.id();
-    let keys = hosted.shard.busiest(WARM_ENTITIES);
+    let keys = warming::busiest(&hosted.shard, WARM_ENTITIES);
     if !keys.is_empty() {
         let keys = keys.iter().map(|key| (key.kind().to_owned(), key.id().to_owned())).collect();
         let warmed: Result<(), String> = ask(peers, to, &NodeRequest::Warm { shard, keys }, WARM_MAX, seams).await;

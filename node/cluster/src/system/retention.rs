@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use berth_node_entity::Entity;
 use berth_node_shard::Shard;
+use berth_node_shard::maintenance::jobs::trimming::trim_histories;
 use berth_shared::cluster_version::{ClusterVersion, Committed};
 use berth_shared::ids::ShardId;
 use berth_shared::seam::Seams;
@@ -42,7 +43,7 @@ pub(super) async fn remove(shard: &Shard, version: &Committed, members: &Members
     let Some(plan) = applied_plan(shard).await? else { return Ok(()) };
     let led: BTreeSet<ShardId> = members.iter().flat_map(|member| &member.facts.led).map(|(shard, _)| *shard).collect();
     if version.allows(ClusterVersion::SHIFTS) && (0..plan.founded()).all(|shard| led.contains(&ShardId(shard))) {
-        shard.trim_histories(Cluster::KIND, Cluster::RETENTION, String::new()).await?;
+        trim_histories(shard, Cluster::KIND, Cluster::RETENTION, String::new()).await?;
     }
     Ok(())
 }

@@ -22,6 +22,7 @@ use super::queue::CommandQueue;
 use super::queued::Queued;
 use super::speculation::Speculation;
 use crate::Shard;
+use crate::reads::origin;
 use crate::state::agenda::{CallKey, Erasure, Rows, is_backlogged};
 use crate::state::allowance::{Allowance, LOADED_BYTES_MAX};
 use crate::state::entities::Resident;
@@ -56,7 +57,7 @@ impl Loader {
     ) -> Result<Loaded, store::Error> {
         let is_replicated = |command: &Command| command.kind.is_replicated();
         if self.origin.is_none() && queue.upcoming(count).filter_map(Queued::command).any(is_replicated) {
-            self.origin = Some(replicated::Origin(self.shard.origin(self.cluster).await?));
+            self.origin = Some(replicated::Origin(origin::of_shard(&self.shard, self.cluster).await?));
         }
         let origin = self.origin;
 

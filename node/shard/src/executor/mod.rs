@@ -71,7 +71,6 @@ mod timing;
 mod undecided;
 pub mod verdict;
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,7 +80,6 @@ use tokio::sync::{mpsc, watch};
 use berth_shared::ids::Term;
 use berth_shared::seam::Seams;
 
-use self::agenda::attempts::Attempts;
 use self::agenda::internal::AgendaDecider;
 use self::answering::Answering;
 use self::basis::Basis;
@@ -109,44 +107,6 @@ pub use config::Config;
 
 /// Interval at which an owner checks its lease and refuses expired commands, while it must not decide or a slow script holds up others.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The executor's part of a [`Shard`], which background tasks use too.
-#[derive(Debug, Default)]
-pub(crate) struct Shared {
-    attempts: Attempts,
-    pub(crate) awaited_claims: agenda::awaited_claims::AwaitedClaims,
-    pub(crate) costs: parking_lot::Mutex<agenda::costs::Costs>,
-    busiest: parking_lot::Mutex<Option<family::busy::Busiest>>,
-    overdue_micros: parking_lot::Mutex<Option<u64>>,
-    failed_due: parking_lot::Mutex<Option<String>>,
-    setbacks: agenda::setbacks::Setbacks,
-    /// The kinds for which the log has named an implausible time of a timer.
-    early_timers: parking_lot::Mutex<BTreeSet<&'static str>>,
-    shedder: shedding::Shedder,
-}
-
-impl Shard {
-    /// The running attempts of the shard's calls.
-    pub fn attempts(&self) -> &Attempts {
-        &self.executor.attempts
-    }
-
-    /// A timer that is due again as soon as it has rung must wait a moment. Returns the earliest time that such a timer has asked
-    /// for since the last call.
-    pub fn take_overdue_micros(&self) -> Option<u64> {
-        self.executor.overdue_micros.lock().take()
-    }
-
-    /// The latest timer that has failed here, and the latest message that was dropped.
-    pub fn setbacks(&self) -> &agenda::setbacks::Setbacks {
-        &self.executor.setbacks
-    }
-
-    /// Names the first timer or postponed message that has failed since the last call.
-    pub fn take_failed_due(&self) -> Option<String> {
-        self.executor.failed_due.lock().take()
-    }
-}
 
 /// The queue of commands to an executor.
 pub type Mailbox = mpsc::Sender<Command>;

@@ -18,6 +18,7 @@ use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 
 use crate::Shard;
+use crate::maintenance::jobs::trimming::kinds_with_paused_retention;
 use crate::state::derived::{IndexKeys, Progress, View, layout};
 use crate::state::history::{Past, state_written_by};
 
@@ -108,59 +109,57 @@ impl Point {
     }
 }
 
-impl Shard {
-    /// Lists the entities after a name. `None` unless the store [follows](Point::follows) `point`, and stays in place meanwhile.
-    pub async fn list_stored(self: Arc<Self>, point: Point, after: Name) -> Result<Option<Listing>, store::Error> {
-        let shard = self.clone();
-        self.scan(move || shard.read_listing(point, &after)).await
-    }
+/// Lists the entities after a name. `None` unless the store [follows](Point::follows) `point`, and stays in place meanwhile.
+pub async fn list_stored(shard: Arc<Shard>, point: Point, after: Name) -> Result<Option<Listing>, store::Error> {
+    let scanned = shard.clone();
+    shard.scan(move || read_listing(&scanned, point, &after)).await
+}
 
-    /// Returns the digests of the first ranges, at least one. `None` unless the store [follows](Point::follows) `point`.
-    pub async fn digest_stored(
-        self: Arc<Self>,
-        point: Point,
-        ranges: Vec<Range>,
-    ) -> Result<Option<Vec<Digest>>, store::Error> {
-        let shard = self.clone();
-        let read = move || {
-            let mut outdated_kinds = shard.outdated_kinds();
-            // After a rollback, only the replicas that have run the newer code have its values in their summaries.
-            outdated_kinds.extend(shard.kinds_with_paused_retention().into_iter().map(str::to_owned));
+/// Returns the digests of the first ranges, at least one. `None` unless the store [follows](Point::follows) `point`.
+pub async fn digest_stored(
+    shard: Arc<Shard>,
+    point: Point,
+    ranges: Vec<Range>,
+) -> Result<Option<Vec<Digest>>, store::Error> {
+    let scanner = shard.clone();
+    let read = move || {
+        let mut outdated_kinds = shard.outdated_kinds();
+        // After a rollback, only the replicas that have run the newer code have its values in their summaries.
+        outdated_kinds.extend(kinds_with_paused_retention(&shard).into_iter().map(str::to_owned));
 
-            let mut reader = Reader { view: shard.viewer().view()?, shard: &shard, outdated_kinds, bytes: 0 };
-            if !Point::of(reader.view.head()).follows(point) {
-                return Ok(None);
-            }
-            let digest = |range| (reader.bytes < READ_BYTES_MAX).then(|| reader.digest(range));
-            ranges.iter().map_while(digest).collect::<Result<_, _>>().map(Some)
-        };
-        self.scan(read).await
-    }
-
-    fn read_listing(&self, point: Point, after: &Name) -> Result<Option<Listing>, store::Error> {
-        let view = self.store.shard_view(self.id)?;
-        let (before, kinds) = (view.head().clone(), view.kinds()?);
-        drop(view);
-        let (mut entities, mut more_after) = (Vec::new(), None);
-        for kind in kinds.into_iter().filter(|kind| *kind >= after.0) {
-            let start = (self.id, if kind == after.0 { after.1.clone() } else { String::new() });
-            let span = Span { kind, prefix: String::new() };
-            let page = self.store.list_all(&span, &[start], LISTED_MAX)?.pop().unwrap_or_default();
-            entities.extend(page.entities.into_iter().map(|(id, version)| ((span.kind.clone(), id), version)));
-            more_after = page.more_after.map(|id| (span.kind, id));
-            if entities.len() > LISTED_MAX {
-                entities.truncate(LISTED_MAX);
-                more_after = entities.last().map(|(name, _)| name.clone());
-            }
-            if more_after.is_some() {
-                break;
-            }
+        let mut reader = Reader { view: shard.viewer().view()?, shard: &shard, outdated_kinds, bytes: 0 };
+        if !Point::of(reader.view.head()).follows(point) {
+            return Ok(None);
         }
-        let head = self.store.shard_head(self.id).unwrap_or_default();
-        let is_steady =
-            head.generation == before.generation && [&before, &head].iter().all(|head| Point::of(head).follows(point));
-        Ok(is_steady.then(|| Listing { point: Point::of(&head), entities, more_after }))
+        let digest = |range| (reader.bytes < READ_BYTES_MAX).then(|| reader.digest(range));
+        ranges.iter().map_while(digest).collect::<Result<_, _>>().map(Some)
+    };
+    scanner.scan(read).await
+}
+
+fn read_listing(shard: &Shard, point: Point, after: &Name) -> Result<Option<Listing>, store::Error> {
+    let view = shard.store.shard_view(shard.id)?;
+    let (before, kinds) = (view.head().clone(), view.kinds()?);
+    drop(view);
+    let (mut entities, mut more_after) = (Vec::new(), None);
+    for kind in kinds.into_iter().filter(|kind| *kind >= after.0) {
+        let start = (shard.id, if kind == after.0 { after.1.clone() } else { String::new() });
+        let span = Span { kind, prefix: String::new() };
+        let page = shard.store.list_all(&span, &[start], LISTED_MAX)?.pop().unwrap_or_default();
+        entities.extend(page.entities.into_iter().map(|(id, version)| ((span.kind.clone(), id), version)));
+        more_after = page.more_after.map(|id| (span.kind, id));
+        if entities.len() > LISTED_MAX {
+            entities.truncate(LISTED_MAX);
+            more_after = entities.last().map(|(name, _)| name.clone());
+        }
+        if more_after.is_some() {
+            break;
+        }
     }
+    let head = shard.store.shard_head(shard.id).unwrap_or_default();
+    let is_steady =
+        head.generation == before.generation && [&before, &head].iter().all(|head| Point::of(head).follows(point));
+    Ok(is_steady.then(|| Listing { point: Point::of(&head), entities, more_after }))
 }
 
 struct Reader<'a> {

@@ -34,122 +34,118 @@ struct Refolded {
     version: Version,
 }
 
-impl Shard {
-    /// Verifies entities that were loaded in `generation`. Returns false if some must be tried again.
-    pub(super) async fn verify(
-        &self,
-        entities: Vec<(EntityKey, Resident)>,
-        generation: u32,
-        pause: Option<&Pause>,
-    ) -> Result<bool, store::Error> {
-        let (mut differing, mut is_complete) = (Vec::new(), true);
-        for (key, resident) in entities.into_iter().filter(|(_, resident)| resident.is_unverified) {
-            let version = resident.version;
-            let Some(state) = self.fold_anew(&key, version).await? else {
-                is_complete &= self.adopt(&key, version, generation).await?;
-                continue;
-            };
-
-            let (kind, states) = (self.registry().get(key.kind()).cloned(), [resident.state, Some(state.clone())]);
-            let parse =
-                move |state: Option<State>| serde_json::from_slice(&kind.as_ref()?.state_json(&state?).ok()?).ok();
-            let [served, right]: [Option<Value>; 2] = self.blocking(move || states.map(parse)).await;
-            if served == right {
-                is_complete &= self.store_verified(&key, None, generation).await?;
-            } else {
-                // Another order of items is replaced too. It is not counted, because it may be that of a `HashSet`.
-                let is_wrong = served.as_ref().map(hash_value) != right.as_ref().map(hash_value);
-                differing.push((key, Refolded { state, version }, is_wrong));
-            }
-        }
-
-        let _paused = match pause.filter(|_| !differing.is_empty()) {
-            None => None,
-            Some(pause) => match self.seams.spawner.timeout(SETTLING_MAX, pause.begin()).await.flatten() {
-                None => return Ok(false),
-                paused => paused,
-            },
+/// Verifies entities that were loaded in `generation`. Returns false if some must be tried again.
+pub(super) async fn verify(
+    shard: &Shard,
+    entities: Vec<(EntityKey, Resident)>,
+    generation: u32,
+    pause: Option<&Pause>,
+) -> Result<bool, store::Error> {
+    let (mut differing, mut is_complete) = (Vec::new(), true);
+    for (key, resident) in entities.into_iter().filter(|(_, resident)| resident.is_unverified) {
+        let version = resident.version;
+        let Some(state) = shard.fold_anew(&key, version).await? else {
+            is_complete &= adopt(shard, &key, version, generation).await?;
+            continue;
         };
-        for (key, refolded, is_wrong) in differing {
-            let is_stored = self.store_verified(&key, Some(refolded), generation).await?;
-            if is_stored && is_wrong {
-                tracing::warn!(entity = key.as_str(), "a state differed from its events, and is corrected");
-                self.state.refolds.lock().entry(key.kind().to_owned()).or_default().healed += 1;
-            }
-            is_complete &= is_stored;
+
+        let (kind, states) = (shard.registry().get(key.kind()).cloned(), [resident.state, Some(state.clone())]);
+        let parse = move |state: Option<State>| serde_json::from_slice(&kind.as_ref()?.state_json(&state?).ok()?).ok();
+        let [served, right]: [Option<Value>; 2] = shard.blocking(move || states.map(parse)).await;
+        if served == right {
+            is_complete &= store_verified(shard, &key, None, generation).await?;
+        } else {
+            // Another order of items is replaced too. It is not counted, because it may be that of a `HashSet`.
+            let is_wrong = served.as_ref().map(hash_value) != right.as_ref().map(hash_value);
+            differing.push((key, Refolded { state, version }, is_wrong));
         }
-        Ok(is_complete)
     }
 
-    /// Keeps the state of an entity whose fold up to `version` has failed, unless that was because its events were removed.
-    async fn adopt(&self, key: &EntityKey, version: Version, generation: u32) -> Result<bool, store::Error> {
-        let first = self.events_within(key, 0, 1, 0).await?.and_then(|page| Some(page.events.first()?.version));
-        let is_adopted =
-            first.is_some_and(|first| first <= version) && self.store_verified(key, None, generation).await?;
-        if is_adopted {
-            self.note_adopted(key);
+    let _paused = match pause.filter(|_| !differing.is_empty()) {
+        None => None,
+        Some(pause) => match shard.seams.spawner.timeout(SETTLING_MAX, pause.begin()).await.flatten() {
+            None => return Ok(false),
+            paused => paused,
+        },
+    };
+    for (key, refolded, is_wrong) in differing {
+        let is_stored = store_verified(shard, &key, Some(refolded), generation).await?;
+        if is_stored && is_wrong {
+            tracing::warn!(entity = key.as_str(), "a state differed from its events, and is corrected");
+            shard.state.refolds.lock().entry(key.kind().to_owned()).or_default().healed += 1;
         }
-        Ok(is_adopted)
+        is_complete &= is_stored;
     }
+    Ok(is_complete)
+}
 
-    /// Stores a snapshot that names the kind's shape: of the present state, or of its replacement. Returns false if it cannot.
-    async fn store_verified(
-        &self,
-        key: &EntityKey,
-        mut replacement: Option<Refolded>,
-        generation: u32,
-    ) -> Result<bool, store::Error> {
-        for _ in 0..ATTEMPTS_MAX {
-            self.store.room().await?;
-            let announced = Announced::new(self, vec![key.clone()]);
-            let loaded = match self.resident(key) {
-                None => self.load(vec![key.clone()]).await?.remove(key),
-                resident => resident,
-            };
-            let Some(loaded) = loaded else { return Ok(false) };
-            if let Some(Refolded { state, version }) = replacement {
-                let Some(state) = self.fold_between(key, state, version, loaded.version).await? else {
-                    return Ok(false);
-                };
-                replacement = Some(Refolded { state, version: loaded.version });
-            }
+/// Keeps the state of an entity whose fold up to `version` has failed, unless that was because its events were removed.
+async fn adopt(shard: &Shard, key: &EntityKey, version: Version, generation: u32) -> Result<bool, store::Error> {
+    let first = shard.events_within(key, 0, 1, 0).await?.and_then(|page| Some(page.events.first()?.version));
+    let is_adopted =
+        first.is_some_and(|first| first <= version) && store_verified(shard, key, None, generation).await?;
+    if is_adopted {
+        shard.note_adopted(key);
+    }
+    Ok(is_adopted)
+}
 
-            // A split holds this lock while it divides the store.
-            let _turn = self.state.deriving.lock().await;
-            let loads = announced.into_loads();
-            let (mut machine, tick) = (self.machine(), self.state.residency.tick());
-            let is_unchanged = loads.iter().all(|(key, ticket)| machine.entities.finish_load(key, *ticket, None, tick));
-            if machine.head().generation != generation || machine.derived.is_closed {
+/// Stores a snapshot that names the kind's shape: of the present state, or of its replacement. Returns false if it cannot.
+async fn store_verified(
+    shard: &Shard,
+    key: &EntityKey,
+    mut replacement: Option<Refolded>,
+    generation: u32,
+) -> Result<bool, store::Error> {
+    for _ in 0..ATTEMPTS_MAX {
+        shard.store.room().await?;
+        let announced = Announced::new(shard, vec![key.clone()]);
+        let loaded = match shard.resident(key) {
+            None => shard.load(vec![key.clone()]).await?.remove(key),
+            resident => resident,
+        };
+        let Some(loaded) = loaded else { return Ok(false) };
+        if let Some(Refolded { state, version }) = replacement {
+            let Some(state) = shard.fold_between(key, state, version, loaded.version).await? else {
                 return Ok(false);
-            }
-            let Some(mut resident) = machine.entities.peek(key).cloned().or(is_unchanged.then_some(loaded)) else {
-                continue;
             };
-            if let Some(refolded) = &replacement {
-                let Some(state) = self.with_queued_events(key, refolded, resident.version) else { continue };
-                (resident.state, resident.json) = (Some(state), None);
-            }
-
-            resident.is_unverified = false;
-            resident.unsnapshotted.events = resident.unsnapshotted.events.max(SNAPSHOT_EVENTS);
-            machine.entities.put(key.clone(), resident, tick);
-            machine.shapes.verifications += 1;
-            let changes = machine.take_due_snapshots(vec![key.clone()], tick);
-            self.report(&machine);
-            return changes.map(|changes| self.store.write_now(changes)).transpose().map(|_| true);
-        }
-        Ok(false)
-    }
-
-    /// The state at `until`, if the missing events are still in memory. A follower cannot pause them. Does not block.
-    fn with_queued_events(&self, key: &EntityKey, refolded: &Refolded, until: Version) -> Option<State> {
-        if refolded.version == until {
-            return Some(refolded.state.clone());
+            replacement = Some(Refolded { state, version: loaded.version });
         }
 
-        let page =
-            self.store.queued_events(self.id, key, refolded.version, SNAPSHOT_EVENTS as usize, PAGE_BYTES_MAX)?;
-        page.events.last().filter(|last| last.version == until)?;
-        fold_stored(&self.registry(), key, refolded.state.clone(), &page.events)
+        // A split holds this lock while it divides the store.
+        let _turn = shard.state.deriving.lock().await;
+        let loads = announced.into_loads();
+        let (mut machine, tick) = (shard.machine(), shard.state.residency.tick());
+        let is_unchanged = loads.iter().all(|(key, ticket)| machine.entities.finish_load(key, *ticket, None, tick));
+        if machine.head().generation != generation || machine.derived.is_closed {
+            return Ok(false);
+        }
+        let Some(mut resident) = machine.entities.peek(key).cloned().or(is_unchanged.then_some(loaded)) else {
+            continue;
+        };
+        if let Some(refolded) = &replacement {
+            let Some(state) = with_queued_events(shard, key, refolded, resident.version) else { continue };
+            (resident.state, resident.json) = (Some(state), None);
+        }
+
+        resident.is_unverified = false;
+        resident.unsnapshotted.events = resident.unsnapshotted.events.max(SNAPSHOT_EVENTS);
+        machine.entities.put(key.clone(), resident, tick);
+        machine.shapes.verifications += 1;
+        let changes = machine.take_due_snapshots(vec![key.clone()], tick);
+        shard.report(&machine);
+        return changes.map(|changes| shard.store.write_now(changes)).transpose().map(|_| true);
     }
+    Ok(false)
+}
+
+/// The state at `until`, if the missing events are still in memory. A follower cannot pause them. Does not block.
+fn with_queued_events(shard: &Shard, key: &EntityKey, refolded: &Refolded, until: Version) -> Option<State> {
+    if refolded.version == until {
+        return Some(refolded.state.clone());
+    }
+
+    let page = shard.store.queued_events(shard.id, key, refolded.version, SNAPSHOT_EVENTS as usize, PAGE_BYTES_MAX)?;
+    page.events.last().filter(|last| last.version == until)?;
+    fold_stored(&shard.registry(), key, refolded.state.clone(), &page.events)
 }

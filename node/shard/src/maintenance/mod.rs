@@ -1,7 +1,7 @@
 //! Work on a shard that no request asks for: the [`jobs`] that pass over entities and their [`driver`], hand-offs, splits,
 //! preloading, the healing of states, and the digests by which replicas are compared.
 
-pub(crate) mod derived;
+pub mod derived;
 pub mod digests;
 pub mod driver;
 pub mod hand_off;
@@ -9,5 +9,5 @@ mod healing;
 pub mod jobs;
 pub mod split;
 pub mod undeleting;
-mod unread;
-pub(crate) mod warming;
+pub mod unread;
+pub mod warming;

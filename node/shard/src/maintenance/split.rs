@@ -71,37 +71,35 @@ pub enum Error {
     NotApplied,
 }
 
-impl Shard {
-    /// Checks that this replica can split `part` quickly, and does the expensive work in advance. It may be repeated or cancelled,
-    /// and a split without it is only slower.
-    pub async fn prepare_split(&self, part: Part, disk_is_low: bool) -> Result<(), Refusal> {
-        if self.part() != part {
-            return Err(Refusal::OtherPart(self.part()));
-        }
-        let halves = part.halves().ok_or(Refusal::Limit)?;
-        if disk_is_low {
-            return Err(Refusal::Disk);
-        }
-        let (keys, parked) = {
-            let machine = self.machine();
-            (machine.window.len_in_memory(), machine.agenda.parked())
-        };
-        if keys > KEYS_IN_MEMORY_MAX || !self.state.residency.has_room_for_keys(keys) {
-            return Err(Refusal::Keys(keys));
-        }
-        if parked > MESSAGES_MAX {
-            return Err(Refusal::Parked);
-        }
-        if self.machine().agenda.backlogs.messages() > MESSAGES_MAX {
-            return Err(Refusal::Backlogged);
-        }
-        if self.sent_rows_exceed(MESSAGES_MAX).await? {
-            return Err(Refusal::Unsent);
-        }
-        self.store.prepare_split(self.id, &halves.map(Part::shard)).await?;
-        tracing::debug!(%part, "prepared a split");
-        Ok(())
+/// Checks that this replica can split `part` quickly, and does the expensive work in advance. It may be repeated or cancelled,
+/// and a split without it is only slower.
+pub async fn prepare_split(shard: &Shard, part: Part, disk_is_low: bool) -> Result<(), Refusal> {
+    if shard.part() != part {
+        return Err(Refusal::OtherPart(shard.part()));
     }
+    let halves = part.halves().ok_or(Refusal::Limit)?;
+    if disk_is_low {
+        return Err(Refusal::Disk);
+    }
+    let (keys, parked) = {
+        let machine = shard.machine();
+        (machine.window.len_in_memory(), machine.agenda.parked())
+    };
+    if keys > KEYS_IN_MEMORY_MAX || !shard.state.residency.has_room_for_keys(keys) {
+        return Err(Refusal::Keys(keys));
+    }
+    if parked > MESSAGES_MAX {
+        return Err(Refusal::Parked);
+    }
+    if shard.machine().agenda.backlogs.messages() > MESSAGES_MAX {
+        return Err(Refusal::Backlogged);
+    }
+    if shard.sent_rows_exceed(MESSAGES_MAX).await? {
+        return Err(Refusal::Unsent);
+    }
+    shard.store.prepare_split(shard.id, &halves.map(Part::shard)).await?;
+    tracing::debug!(%part, "prepared a split");
+    Ok(())
 }
 
 /// Checks that the group has only voters, and no change of members under way (rule S1).

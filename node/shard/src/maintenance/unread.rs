@@ -19,48 +19,55 @@ const EVENTS_AT_ONCE: usize = 1024;
 /// Limit on the unread fields that a replica reports.
 const FIELDS_MAX: usize = 16;
 
-impl Shard {
-    /// By kind and description of an unread field, an entity that keeps its old events here.
-    pub fn unread_values(&self) -> BTreeMap<(String, String), EntityKey> {
-        self.state.unread_values.lock().clone()
-    }
+/// By kind and description of an unread field, an entity that keeps its old events here.
+pub fn unread_values(shard: &Shard) -> BTreeMap<(String, String), EntityKey> {
+    shard.state.unread_values.lock().clone()
+}
 
-    /// Describes the first field that a summary of the events up to `last` would lose.
-    pub(super) async fn unread_field(&self, key: &EntityKey, last: Version) -> Result<Option<String>, store::Error> {
-        let Some(kind) = self.registry().get(key.kind()).filter(|kind| kind.shape().is_some()).cloned() else {
-            return Ok(None);
+/// Describes the first field that a summary of the events up to `last` would lose.
+pub(super) async fn unread_field(
+    shard: &Shard,
+    key: &EntityKey,
+    last: Version,
+) -> Result<Option<String>, store::Error> {
+    let Some(kind) = shard.registry().get(key.kind()).filter(|kind| kind.shape().is_some()).cloned() else {
+        return Ok(None);
+    };
+
+    let mut after = 0;
+    while after < last {
+        let page = shard.events_within(key, after, EVENTS_AT_ONCE, PAGE_BYTES_MAX).await?;
+        let mut events = page.map(|page| page.events).unwrap_or_default();
+        events.retain(|event| event.version <= last);
+        let Some(newest) = events.last() else { break };
+        after = newest.version;
+
+        let (kind, key) = (kind.clone(), key.clone());
+        let search = move || {
+            let _note = note_reading(&key);
+            events.iter().find_map(|event| describe_unread(&*kind, event))
         };
-
-        let mut after = 0;
-        while after < last {
-            let page = self.events_within(key, after, EVENTS_AT_ONCE, PAGE_BYTES_MAX).await?;
-            let mut events = page.map(|page| page.events).unwrap_or_default();
-            events.retain(|event| event.version <= last);
-            let Some(newest) = events.last() else { break };
-            after = newest.version;
-
-            let (kind, key) = (kind.clone(), key.clone());
-            let search = move || {
-                let _note = note_reading(&key);
-                events.iter().find_map(|event| describe_unread(&*kind, event))
-            };
-            if let Some(found) = self.blocking(search).await {
-                return Ok(Some(found));
-            }
+        if let Some(found) = shard.blocking(search).await {
+            return Ok(Some(found));
         }
-        Ok(None)
     }
+    Ok(None)
+}
 
-    /// Notes the result of a look at the ids after `after`, up to `last` or to the end.
-    pub(super) fn note_unread(&self, kind: &str, (after, last): (&str, Option<&str>), found: Vec<(EntityKey, String)>) {
-        let is_covered = |id: &str| after < id && last.is_none_or(|last| id <= last);
-        let mut all = self.state.unread_values.lock();
-        all.retain(|_, key| key.kind() != kind || !is_covered(key.id()));
+/// Notes the result of a look at the ids after `after`, up to `last` or to the end.
+pub(super) fn note_unread(
+    shard: &Shard,
+    kind: &str,
+    (after, last): (&str, Option<&str>),
+    found: Vec<(EntityKey, String)>,
+) {
+    let is_covered = |id: &str| after < id && last.is_none_or(|last| id <= last);
+    let mut all = shard.state.unread_values.lock();
+    all.retain(|_, key| key.kind() != kind || !is_covered(key.id()));
 
-        for (key, field) in found {
-            if all.len() < FIELDS_MAX {
-                all.entry((kind.to_owned(), field)).or_insert(key);
-            }
+    for (key, field) in found {
+        if all.len() < FIELDS_MAX {
+            all.entry((kind.to_owned(), field)).or_insert(key);
         }
     }
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use berth_node_entity::Timestamp;
 use berth_node_entity::erased::State;
 use berth_node_entity::script::Migrate;
 use berth_node_storage::record::metadata;
@@ -19,7 +18,6 @@ use crate::Shard;
 use crate::reads::reader::{Error, Reader};
 use crate::state::entities::Resident;
 use crate::state::kinds::penalties::note_reading;
-use crate::state::time::present;
 
 /// Limit on the deletions that one read asks for. Commands may create the entity anew, with an expiry that has passed.
 const DELETIONS_MAX: usize = 3;
@@ -38,16 +36,6 @@ pub(crate) enum Expiring {
     /// A guard keeps the entity, because it or a descendant waits for a call.
     HeldBack,
     Failed,
-}
-
-impl Shard {
-    /// True if this expiry has come.
-    pub(crate) fn has_reached(&self, expiry: Option<Timestamp>) -> bool {
-        expiry.is_some_and(|at| {
-            let wall_micros = self.seams.clock.wall_micros();
-            at.as_micros() <= present(self.time_micros().max(wall_micros), wall_micros)
-        })
-    }
 }
 
 impl Reader {

@@ -2,7 +2,6 @@
 //! state version proves nothing. Such a state is left out, and the owner migrates it ahead of the pass.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,7 +12,6 @@ use berth_shared::key::EntityKey;
 use berth_shared::protocol::access::User;
 use berth_shared::seam::BootInstant;
 
-use crate::Shard;
 use crate::reads::end_user::Present;
 use crate::reads::reader::{Error, Reader};
 
@@ -37,13 +35,6 @@ pub(crate) struct Migrations {
     pub(crate) wanted: BTreeSet<EntityKey>,
     /// Each with the time of its next attempt.
     failed: BTreeMap<EntityKey, BootInstant>,
-}
-
-impl Shard {
-    /// The kinds of the node's newest deployment. Taken after a read, their rules are not older than its data.
-    pub fn newest_registry(&self) -> Arc<Registry> {
-        self.state.program.newest().registry.clone()
-    }
 }
 
 impl Present {

@@ -24,21 +24,18 @@ use berth_shared::planted::{self, Bug};
 use crate::Shard;
 use crate::reads::reader::Reader;
 
-impl Shard {
-    /// The shard's origin. It is constant during an owner's term, once the term's first entry is applied.
-    pub async fn origin(&self, cluster: ClusterId) -> Result<u64, store::Error> {
-        let (store, id) = (self.store.clone(), self.id);
-        let rows = self.blocking(move || store.agenda(id, RowSort::Recovery.prefix(), &[], 1)).await?;
-        let recovery = rows.first().map_or(&[][..], |(_, row)| row);
-        let (incarnation, is_upper_half) = {
-            let machine = self.machine();
-            (machine.head().incarnation, machine.head().created.is_some())
-        };
-        if planted::is(Bug::RecoveryKeepsOrigin) || (is_upper_half && planted::is(Bug::SplitResetsOrigin)) {
-            return Ok(hash(cluster, 0, &[]));
-        }
-        Ok(hash(cluster, incarnation, recovery))
+/// The shard's origin. It is constant during an owner's term, once the term's first entry is applied.
+pub async fn of_shard(shard: &Shard, cluster: ClusterId) -> Result<u64, store::Error> {
+    let rows = shard.read_store(move |store, id| store.agenda(id, RowSort::Recovery.prefix(), &[], 1)).await?;
+    let recovery = rows.first().map_or(&[][..], |(_, row)| row);
+    let (incarnation, is_upper_half) = {
+        let machine = shard.machine();
+        (machine.head().incarnation, machine.head().created.is_some())
+    };
+    if planted::is(Bug::RecoveryKeepsOrigin) || (is_upper_half && planted::is(Bug::SplitResetsOrigin)) {
+        return Ok(hash(cluster, 0, &[]));
     }
+    Ok(hash(cluster, incarnation, recovery))
 }
 
 /// The row that a recovery stores, with a number that no other recovery has.
@@ -61,7 +58,7 @@ pub async fn of_owned(
         let known = reader.shard.reads.owned_origin.lock().filter(|(read_in, _)| *read_in == term);
         let origin = match known {
             Some((_, origin)) => origin,
-            None => reader.shard.origin(cluster).await?,
+            None => of_shard(&reader.shard, cluster).await?,
         };
         if owned_in() == Some(term) {
             *reader.shard.reads.owned_origin.lock() = Some((term, origin));

@@ -81,75 +81,76 @@ impl Ancestry {
     }
 }
 
-impl Shard {
-    /// Converts a command's precondition, if that takes no read of the store. Only an owner may call this, because its incarnation
-    /// cannot change.
-    pub fn resolve_at_once(&self, cluster: ClusterId, key: &EntityKey, asked: &Precondition) -> Option<Precondition> {
-        let incarnation = self.seen().incarnation;
-        if incarnation == 0 {
-            return Some(asked.keeping(&mut |tag| tag.history.is_none_or(|named| named == History::of(cluster, 0))));
+/// Converts a command's precondition, if that takes no read of the store. Only an owner may call this, because its incarnation
+/// cannot change.
+pub fn resolve_at_once(
+    shard: &Shard,
+    cluster: ClusterId,
+    key: &EntityKey,
+    asked: &Precondition,
+) -> Option<Precondition> {
+    let incarnation = shard.seen().incarnation;
+    if incarnation == 0 {
+        return Some(asked.keeping(&mut |tag| tag.history.is_none_or(|named| named == History::of(cluster, 0))));
+    }
+    let ancestry = known_ancestry(shard, incarnation)?;
+    let (wall_micros, mut is_certain) = (shard.seams.clock.wall_micros(), true);
+    let precondition = asked.keeping(&mut |tag| {
+        is_certain &= ancestry.common_micros(cluster, tag.history, key.hash64(), wall_micros) == ALWAYS;
+        true
+    });
+    is_certain.then_some(precondition)
+}
+
+/// Like [`resolve_at_once`], in any case. A version above the stored one would be written after the break, so the result
+/// holds whatever is decided meanwhile.
+pub async fn resolve(
+    shard: &Shard,
+    cluster: ClusterId,
+    key: &EntityKey,
+    asked: &Precondition,
+) -> Result<Resolved, store::Error> {
+    let ancestry = ancestry(shard).await?;
+    let stored = key.clone();
+    let stored = shard.read_store(move |store, id| store.entity(id, &stored)).await?;
+    let (version, time_micros) = stored.map_or((0, 0), |stored| (stored.version, stored.last_event_time_micros));
+    let (wall_micros, mut misfit) = (shard.seams.clock.wall_micros(), None);
+    let precondition = asked.keeping(&mut |tag| {
+        let common_micros = ancestry.common_micros(cluster, tag.history, key.hash64(), wall_micros);
+        if tag.version == version && time_micros > common_micros {
+            misfit = Some((version, not_kept(tag)));
+            return false;
         }
-        let ancestry = self.known_ancestry(incarnation)?;
-        let (wall_micros, mut is_certain) = (self.seams.clock.wall_micros(), true);
-        let precondition = asked.keeping(&mut |tag| {
-            is_certain &= ancestry.common_micros(cluster, tag.history, key.hash64(), wall_micros) == ALWAYS;
-            true
-        });
-        is_certain.then_some(precondition)
+        tag.version == version || common_micros == ALWAYS
+    });
+    Ok(Resolved { precondition, misfit })
+}
+async fn judge(shard: &Shard, cluster: ClusterId, key: &EntityKey, tag: Tag) -> Result<Survival, store::Error> {
+    let ancestry = ancestry(shard).await?;
+    let common_micros = ancestry.common_micros(cluster, tag.history, key.hash64(), shard.seams.clock.wall_micros());
+    if common_micros == ALWAYS || tag.version == 0 {
+        return Ok(Survival::Kept);
     }
+    let page = shard.events_within(key, tag.version - 1, 1, 0).await?;
+    // If the event was removed, the history begins with one that replaces all before it, so a reader misses nothing.
+    let is_kept = (page.as_ref().and_then(|page| page.events.first()))
+        .is_some_and(|first| first.version > tag.version || first.time_micros <= common_micros);
+    Ok(if is_kept { Survival::Kept } else { not_kept(tag) })
+}
 
-    /// Like [`Self::resolve_at_once`], in any case. A version above the stored one would be written after the break, so the result
-    /// holds whatever is decided meanwhile.
-    pub async fn resolve(
-        &self,
-        cluster: ClusterId,
-        key: &EntityKey,
-        asked: &Precondition,
-    ) -> Result<Resolved, store::Error> {
-        let ancestry = self.ancestry().await?;
-        let (store, id, stored) = (self.store.clone(), self.id, key.clone());
-        let stored = self.blocking(move || store.entity(id, &stored)).await?;
-        let (version, time_micros) = stored.map_or((0, 0), |stored| (stored.version, stored.last_event_time_micros));
-        let (wall_micros, mut misfit) = (self.seams.clock.wall_micros(), None);
-        let precondition = asked.keeping(&mut |tag| {
-            let common_micros = ancestry.common_micros(cluster, tag.history, key.hash64(), wall_micros);
-            if tag.version == version && time_micros > common_micros {
-                misfit = Some((version, not_kept(tag)));
-                return false;
-            }
-            tag.version == version || common_micros == ALWAYS
-        });
-        Ok(Resolved { precondition, misfit })
+/// An incarnation is applied after the rows of its break.
+async fn ancestry(shard: &Shard) -> Result<Arc<Ancestry>, store::Error> {
+    let incarnation = shard.seen().incarnation;
+    if let Some(known) = known_ancestry(shard, incarnation) {
+        return Ok(known);
     }
+    let ancestry = Arc::new(shard.read_store(move |store, id| Ancestry::read(store, id, incarnation)).await?);
+    *shard.reads.ancestry.lock() = Some(ancestry.clone());
+    Ok(ancestry)
+}
 
-    async fn survival(&self, cluster: ClusterId, key: &EntityKey, tag: Tag) -> Result<Survival, store::Error> {
-        let ancestry = self.ancestry().await?;
-        let common_micros = ancestry.common_micros(cluster, tag.history, key.hash64(), self.seams.clock.wall_micros());
-        if common_micros == ALWAYS || tag.version == 0 {
-            return Ok(Survival::Kept);
-        }
-        let page = self.events_within(key, tag.version - 1, 1, 0).await?;
-        // If the event was removed, the history begins with one that replaces all before it, so a reader misses nothing.
-        let is_kept = (page.as_ref().and_then(|page| page.events.first()))
-            .is_some_and(|first| first.version > tag.version || first.time_micros <= common_micros);
-        Ok(if is_kept { Survival::Kept } else { not_kept(tag) })
-    }
-
-    /// An incarnation is applied after the rows of its break.
-    async fn ancestry(&self) -> Result<Arc<Ancestry>, store::Error> {
-        let incarnation = self.seen().incarnation;
-        if let Some(known) = self.known_ancestry(incarnation) {
-            return Ok(known);
-        }
-        let (store, id) = (self.store.clone(), self.id);
-        let ancestry = Arc::new(self.blocking(move || Ancestry::read(&store, id, incarnation)).await?);
-        *self.reads.ancestry.lock() = Some(ancestry.clone());
-        Ok(ancestry)
-    }
-
-    fn known_ancestry(&self, incarnation: u32) -> Option<Arc<Ancestry>> {
-        self.reads.ancestry.lock().clone().filter(|known| known.incarnation == incarnation)
-    }
+fn known_ancestry(shard: &Shard, incarnation: u32) -> Option<Arc<Ancestry>> {
+    shard.reads.ancestry.lock().clone().filter(|known| known.incarnation == incarnation)
 }
 
 impl Reader {
@@ -162,7 +163,7 @@ impl Reader {
         consistency: Consistency,
     ) -> Result<(Survival, ReadPosition), Error> {
         let warrant = self.warrant(consistency, std::time::Duration::ZERO).await?;
-        let survival = self.shard.survival(cluster, key, tag).await;
+        let survival = judge(&self.shard, cluster, key, tag).await;
         let seen = self.shard.seen();
         self.confirm_key(warrant, key).await?;
         Ok((survival?, seen))

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use hashbrown::HashMap;
 
 use crate::Shard;
-use crate::state::agenda::AGENDA_PAGE_BYTES_MAX;
 use crate::state::agenda::Rows;
+use crate::state::agenda::{AGENDA_PAGE_BYTES_MAX, read_due};
 use berth_node_storage::store;
 
 /// Rows by which a front is extended at once, and their bytes.
@@ -42,8 +42,7 @@ impl Shard {
         if keys.is_empty() {
             return Ok(rows);
         }
-        let (store, id) = (self.store.clone(), self.id);
-        let read = self.blocking(move || {
+        let read = self.read_store(move |store, id| {
             for key in keys {
                 rows.extend(store.agenda(id, &key, &[], 1)?.into_iter().filter(|(found, _)| *found == key));
             }
@@ -57,8 +56,7 @@ impl Shard {
         if keys.is_empty() {
             return Ok(HashMap::new());
         }
-        let (store, id) = (self.store.clone(), self.id);
-        let read = self.blocking(move || {
+        let read = self.read_store(move |store, id| {
             let rows = store.rows_at(id, store::Table::Agenda, &keys)?;
             Ok(keys.into_iter().zip(rows).collect())
         });
@@ -80,7 +78,11 @@ impl Shard {
     }
 
     pub(crate) async fn stored_agenda(&self, rows: Rows, limit: usize, bytes_max: usize) -> Result<Page, store::Error> {
-        let (store, id) = (self.store.clone(), self.id);
-        self.blocking(move || store.agenda_within(id, &rows.prefix, &rows.after, limit, bytes_max)).await
+        self.read_store(move |store, id| store.agenda_within(id, &rows.prefix, &rows.after, limit, bytes_max)).await
+    }
+
+    /// The time of the earliest timer or postponed message.
+    pub async fn first_due_micros(&self) -> Result<Option<u64>, store::Error> {
+        Ok(self.agenda(Rows::due(), 1).await?.first().and_then(|(key, _)| read_due(key)))
     }
 }

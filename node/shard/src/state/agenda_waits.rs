@@ -35,4 +35,10 @@ impl Shard {
             }
         }
     }
+
+    /// Has the relay read the wall clock at once, because that was set.
+    pub fn wake_timers(&self) {
+        self.machine().agenda.new_due_micros = Some(0);
+        self.state.agenda_changed.notify_waiters();
+    }
 }

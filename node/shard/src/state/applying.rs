@@ -8,7 +8,7 @@ use futures_util::future::try_join3;
 use hashbrown::{HashMap, HashSet};
 
 use berth_node_storage::record::{AgendaChange, Batch, Scope};
-use berth_node_storage::store::{self, Changes};
+use berth_node_storage::store::{self, Changes, Store};
 use berth_shared::ids::LogId;
 use berth_shared::key::EntityKey;
 
@@ -136,12 +136,11 @@ impl Shard {
             if keys.is_empty() {
                 return Ok(Vec::new());
             }
-            let (store, id) = (self.store.clone(), self.id);
-            let heads = move || {
+            let heads = move |store: &Store, id| {
                 let heads = store.entity_heads(id, &keys)?;
                 Ok::<_, store::Error>(keys.into_iter().zip(heads.into_iter().map(Head::of)).collect::<Vec<_>>())
             };
-            self.blocking(heads).await
+            self.read_store(heads).await
         };
         let (states, heads, on_disk) = try_join3(self.load_here(states), heads, self.keys(lookup)).await?;
         read.states.extend(states);

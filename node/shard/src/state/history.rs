@@ -73,9 +73,9 @@ impl Shard {
         if let Some(page) = self.store.queued_events(self.id, key, after, limit, bytes_max) {
             return Ok(Some(page));
         }
-        let (store, id, key) = (self.store.clone(), self.id, key.clone());
+        let key = key.clone();
         let _place = self.state.residency.client_reads.acquire().await;
-        self.blocking(move || store.events(id, &key, after, limit, bytes_max)).await
+        self.read_store(move |store, id| store.events(id, &key, after, limit, bytes_max)).await
     }
 
     /// Returns the entity at `moment`. The result for a time is final only once the shard's time has passed it.

@@ -6,8 +6,8 @@ use hashbrown::HashMap;
 
 use berth_node_storage::record::Scope;
 use berth_node_storage::store::keys::{self, KeyRow};
-use berth_node_storage::store::{self, OutcomeRow};
-use berth_shared::ids::Version;
+use berth_node_storage::store::{self, OutcomeRow, Store};
+use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
 
 use super::allowance::Allowance;
@@ -217,6 +217,15 @@ impl Shard {
     /// Runs a read of the store on a thread that may block.
     pub(crate) async fn blocking<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> T {
         self.state.residency.read(self.seams.spawner, read).await
+    }
+
+    /// Like [`Self::blocking`], for a read that needs the store and the shard's id.
+    pub(crate) async fn read_store<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Store, ShardId) -> T + Send + 'static,
+    ) -> T {
+        let (store, id) = (self.store.clone(), self.id);
+        self.blocking(move || read(&store, id)).await
     }
 
     /// Like [`Self::blocking`], for the feed, listings, queries and earlier states, which must not crowd out commands.

@@ -8,6 +8,7 @@ use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
+use berth_node_entity::Timestamp;
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::message::ReadPosition;
 
@@ -20,6 +21,7 @@ use super::refold::Refolds;
 use super::residency::Residency;
 use super::waiting::Waiting;
 use crate::Shard;
+use crate::state::time::present;
 
 /// The lowest layer's part of a [`Shard`].
 #[derive(Debug)]
@@ -141,5 +143,13 @@ impl Shard {
         let keys = machine.window.len_in_memory();
         self.state.residency.keys_changed(self.state.reported_keys.swap(keys, Ordering::Relaxed), keys);
         self.state.oldest_use.store(machine.entities.oldest_use().unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    /// True if this expiry has come.
+    pub(crate) fn has_reached(&self, expiry: Option<Timestamp>) -> bool {
+        expiry.is_some_and(|at| {
+            let wall_micros = self.seams.clock.wall_micros();
+            at.as_micros() <= present(self.time_micros().max(wall_micros), wall_micros)
+        })
     }
 }

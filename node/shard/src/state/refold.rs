@@ -234,9 +234,8 @@ impl Shard {
         after: String,
         limit: usize,
     ) -> Result<(Vec<EntityKey>, Option<String>), store::Error> {
-        let (store, id) = (self.store.clone(), self.id);
         let span = Span { kind: kind.to_owned(), prefix: String::new() };
-        let listed = self.blocking(move || store.list(&span, &[(id, after)], limit)).await?;
+        let listed = self.read_store(move |store, id| store.list(&span, &[(id, after)], limit)).await?;
         let Some(page) = listed.into_iter().next() else { return Ok((Vec::new(), None)) };
         let keys = page.entities.iter().filter_map(|(entity, _)| EntityKey::new(kind, entity).ok()).collect();
         Ok((keys, page.more_after))

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use berth_node_shard::derived::Settings;
+use berth_node_shard::maintenance::derived::backfill::backfill;
 use berth_node_shard::reads::feed::{FeedFilter, RangeScan, Request, Status};
 use berth_shared::ids::ClusterId;
 use berth_shared::protocol::feed::{Hashes, Horizons, Position, Selection, View};
@@ -72,7 +73,7 @@ async fn rewritten(versions: usize, bytes: usize) -> Stage {
         let body = format!(r#"{{"value":"{version}{}"}}"#, "x".repeat(bytes));
         stage.run(Ask::new("document", "a", "put", &body)).await;
     }
-    while stage.shard.backfill(64).await.unwrap() {}
+    while backfill(&stage.shard, 64).await.unwrap() {}
     stage
 }
 
@@ -117,7 +118,7 @@ async fn descendants_leave_the_feed_with_an_erasure_and_not_with_a_deletion() {
     for team in ["deleted", "erased"] {
         stage.run(Ask::new("team", team, "act", r#"{"deeds":[{"run":["a",[{"run":["note",[]]}]]}]}"#)).await;
     }
-    while stage.shard.backfill(64).await.unwrap() {}
+    while backfill(&stage.shard, 64).await.unwrap() {}
     stage.run(Ask::delete("team", "deleted")).await;
     stage.run(Ask::new("team", "erased", "?erase", "")).await;
     for view in [View::Events, View::States, View::Keys] {

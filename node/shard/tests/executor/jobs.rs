@@ -163,7 +163,11 @@ async fn excess_of_several_slow_families_is_an_overload() {
                 paint_all(&stage, &ids.repeat(5)).await;
             }
 
-            assert_eq!(stage.shard.is_overloaded(stage.seams.clock.now()), is_overloaded, "{ids:?}, {clock_ms} ms");
+            assert_eq!(
+                stage.shard.shedder.is_overloaded(stage.seams.clock.now()),
+                is_overloaded,
+                "{ids:?}, {clock_ms} ms"
+            );
         }
     }
 }

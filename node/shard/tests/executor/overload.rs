@@ -26,7 +26,7 @@ pub(crate) fn admit_ask(stage: &Stage, ask: Ask<'_>, latency_target: Option<Dura
     let mut command = stage.command(&ask.within(Duration::from_secs(2)), answer);
 
     let arrival = Arrival { now: stage.seams.clock.now(), deadline: command.deadline, latency_target };
-    command.answer = command.answer.admitted(stage.shard.admit(arrival));
+    command.answer = command.answer.admitted(stage.shard.shedder.admit(arrival));
     stage.mailbox().try_send(command).unwrap();
     Pending(answered)
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use berth_node_entity::kinds::counter;
 use berth_node_entity::{Context, Decision, Entity, Registry};
 use berth_node_shard::group::Staleness;
+use berth_node_shard::maintenance::derived::backfill::backfill;
 use berth_node_shard::reads::listing::{self, ListFilter};
 use berth_node_shard::reads::query::{self, Error, Plan, Query};
 use berth_node_storage::store::Span;
@@ -265,7 +266,7 @@ async fn an_index_answers_only_once_it_is_complete() {
         let stale = select_at(&stages, &selection(&[]), Consistency::Stale).page(first(10)).await.unwrap();
         assert_eq!(stale.coverage.not_owned, [PartId(0)], "a replica leaves it to the owner");
         stage.group.say_leading(Some(TERM));
-        stage.shard.backfill(2).await.unwrap();
+        backfill(&stage.shard, 2).await.unwrap();
         steps += 1;
     }
     assert!(steps >= 3);
@@ -371,7 +372,7 @@ async fn unreadable_entities_are_counted_for_their_tenant() {
     let stage = shard(0, &[index()]).await;
     put(&stage, (0..5).map(document).chain([("t1".to_owned(), json!(1)), ("t10/a".to_owned(), json!(1))])).await;
     let stages = [restarted(stage, declaring(Registry::new().add(Stranger).unwrap(), &[index()])).await];
-    while stages[0].shard.backfill(64).await.unwrap() {}
+    while backfill(&stages[0].shard, 64).await.unwrap() {}
     for (conditions, expected) in [
         (vec![condition("colour", Operator::Eq, json!("red"))], 7),
         (vec![condition("@tenant", Operator::Eq, json!("t1"))], 2),
@@ -391,7 +392,7 @@ async fn many_unreadable_entities_hide_no_other() {
     let ids = (0..1000).map(|number| format!("a/{number}")).chain(["b/1".to_owned()]);
     put(&stage, ids.map(|id| (id, json!(1)))).await;
     let stages = [restarted(stage, declaring(Registry::new().add(Stranger).unwrap(), &[index()])).await];
-    while stages[0].shard.backfill(512).await.unwrap() {}
+    while backfill(&stages[0].shard, 512).await.unwrap() {}
     let page = select(&stages, &[condition("@tenant", Operator::Gt, json!("a"))]).page(first(10)).await.unwrap();
     assert_eq!(page.coverage.unreadable, 1);
 }

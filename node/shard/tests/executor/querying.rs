@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use berth_node_entity::testing::Scenario;
 use berth_node_shard::executor;
+use berth_node_shard::maintenance::derived::backfill::backfill;
 use berth_node_shard::reads::query;
 use berth_node_shard::state::machine::Verdict;
 use berth_shared::ids::ShardId;
@@ -190,7 +191,7 @@ async fn a_query_scans_all_ranges_after_a_split() {
         let expected = ["w/a/4=", "w/a/1=a", "w/a/2=b", "w/a/3=c"];
         assert_eq!(found(stage.run(act("w", LIST)).await), expected);
         assert!(found(stage.run(act("w", LIST_DESCENDING)).await).iter().eq(expected.iter().rev()));
-        while stage.shard.backfill(64).await.unwrap() {}
+        while backfill(&stage.shard, 64).await.unwrap() {}
     }
 }
 
@@ -230,7 +231,7 @@ async fn a_waiting_family_gets_its_rows_before_all_others() {
 
     // The sweep and the backfill leave those rows alone.
     assert_eq!(stage.run(act(&stay, BOOK_B)).await.version(), 2);
-    while stage.shard.backfill(64).await.unwrap() {
+    while backfill(&stage.shard, 64).await.unwrap() {
         assert_eq!(stage.run(act(&format!("{}/a/0", wards[1]), BOOK_B)).await, taken());
     }
     assert_eq!(stage.run(act(&format!("{}/a/0", wards[0]), BOOK)).await, taken());
@@ -308,7 +309,7 @@ async fn an_entity_without_rows_stops_only_the_queries_of_its_family() {
     assert_eq!(unindexed.run(too_many()).await.version(), 2);
     let cluster = restarted(options(), unindexed).await;
     let (stage, [own, other]) = (cluster.stage(0), [0, 1].map(|ward| format!("{}/a/0", wards[ward])));
-    while stage.shard.backfill(64).await.unwrap() {}
+    while backfill(&stage.shard, 64).await.unwrap() {}
 
     // Before the owner has tried to repair the rows, and afterwards.
     for _ in 0..3 {

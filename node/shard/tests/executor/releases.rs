@@ -7,6 +7,7 @@ use std::time::Duration;
 use berth_node_entity::kinds::{Counter, Reminder, counter, reminder};
 use berth_node_entity::{Context, Decision, Due, Entity, Happened, Message, Registry, Retention, Timestamp};
 use berth_node_shard::executor;
+use berth_node_shard::maintenance::jobs::trimming::trim_histories;
 use berth_node_shard::messaging::agenda::{Rows, TimerMark};
 use berth_node_shard::state::summary;
 use berth_node_storage::store::StoredEvent;
@@ -177,7 +178,7 @@ async fn an_unreadable_snapshot_is_replaced() {
 #[tokio::test(start_paused = true)]
 async fn nan_survives_retention_and_restarts() {
     let stage = counted(running(NotANumber)).await;
-    stage.shard.trim_histories("counter", Retention::Last(10), String::new()).await.unwrap();
+    trim_histories(&stage.shard, "counter", Retention::Last(10), String::new()).await.unwrap();
     let stage = restarted(stage, running(NotANumber)).await;
     assert_eq!(stage.read("counter", "a").await.unwrap(), (300, "[300,null]".to_owned()));
     assert_eq!(stage.run(Ask::increment("a").key("next")).await.version(), 301);
@@ -379,7 +380,7 @@ async fn a_full_state_drops_messages_and_keeps_timers() {
     stage.apply_all().await;
     assert_eq!(stopped(), (1, 1));
     assert_eq!(stage.shard.machine().agenda.parked(), 0, "it would hold up later messages");
-    assert!(stage.shard.setbacks().dropped_messages.get().is_some());
+    assert!(stage.shard.setbacks.dropped_messages.get().is_some());
 
     pass(&stage, Duration::from_secs(120)).await;
     assert!(stopped().0 > 1, "the timer is retried");

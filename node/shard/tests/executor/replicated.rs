@@ -6,6 +6,8 @@ use std::time::Duration;
 use berth_node_entity::kinds::{CrdtCounter, CrdtSet};
 use berth_node_entity::{Change, Context, Fields, Happened, Index, Message, Registry, Replicated, Retention};
 use berth_node_shard::executor;
+use berth_node_shard::maintenance::derived::backfill::backfill;
+use berth_node_shard::maintenance::jobs::trimming::trim_histories;
 use berth_node_shard::messaging::agenda::Rows;
 use berth_node_shard::reads::reader;
 use berth_node_storage::record::KeyOrigin;
@@ -95,7 +97,7 @@ async fn value(stage: &Stage, kind: &str) -> i64 {
 async fn trim(stage: &Stage, retention: Retention) {
     // The feed keeps recent events, and must be complete.
     stage.seams.spawner.sleep(stage.shard.definitions().feed_keep() + Duration::from_secs(60)).await;
-    stage.shard.trim_histories(COUNTER, retention, String::new()).await.unwrap();
+    trim_histories(&stage.shard, COUNTER, retention, String::new()).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -158,7 +160,7 @@ async fn a_tombstone_reaches_a_region_that_never_had_the_entity() {
 async fn snapshots_summaries_and_trimmed_tombstones_keep_the_whole_state() {
     for is_deleted in [false, true] {
         let (eu, _) = regions().await;
-        while eu.shard.backfill(1000).await.unwrap() {}
+        while backfill(&eu.shard, 1000).await.unwrap() {}
         add(&eu, COUNTER, 1).await;
         eu.run(Ask::delete(COUNTER, "a")).await;
         eu.send_all((0..80).map(|_| Ask::new(COUNTER, "a", "add", "{}"))).await;
@@ -171,7 +173,7 @@ async fn snapshots_summaries_and_trimmed_tombstones_keep_the_whole_state() {
         let eu = restarted(eu, 1).await;
         assert_eq!(replica(&eu, COUNTER).await, before);
 
-        while eu.shard.backfill(1000).await.unwrap() {}
+        while backfill(&eu.shard, 1000).await.unwrap() {}
         trim(&eu, Retention::Last(0)).await;
         let only = if is_deleted { (83, "berth-deleted".into()) } else { (82, "berth-summary".into()) };
         assert_eq!(history(&eu, COUNTER).await, [only]);
@@ -182,7 +184,7 @@ async fn snapshots_summaries_and_trimmed_tombstones_keep_the_whole_state() {
 #[tokio::test(start_paused = true)]
 async fn a_view_that_panics_holds_up_no_merge_and_no_erasure() {
     let (eu, us) = regions().await;
-    while us.shard.backfill(1000).await.unwrap() {}
+    while backfill(&us.shard, 1000).await.unwrap() {}
     add(&eu, "fragile", 6).await;
     add(&us, "fragile", 7).await;
     assert!(merge(&eu, &us, "fragile").await && merge(&us, &eu, "fragile").await);

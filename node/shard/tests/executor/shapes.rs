@@ -13,6 +13,7 @@ use berth_node_entity::{Context, Decision, Entity, Registry, Retention};
 use berth_node_shard::executor::pause::Pause;
 use berth_node_shard::maintenance::driver::{Driver, Name};
 use berth_node_shard::maintenance::jobs::Refolding;
+use berth_node_shard::maintenance::jobs::trimming::trim_histories;
 use berth_node_shard::state::refold::Refolds;
 use berth_shared::cluster_version::{ClusterVersion, Committed};
 use berth_shared::key::EntityKey;
@@ -125,7 +126,7 @@ async fn later_snapshots_stay_unverified() {
 async fn no_wrong_snapshot_enters_a_summary() {
     let stage = wronged("till", new()).await;
     pay(&stage, "till", "a", 20).await;
-    stage.shard.trim_histories("till", Retention::Last(10), String::new()).await.unwrap();
+    trim_histories(&stage.shard, "till", Retention::Last(10), String::new()).await.unwrap();
     assert_eq!(tips(&restarted(stage, new(), SHAPES).await, "till", "a").await, 25);
 }
 
@@ -140,7 +141,7 @@ async fn a_full_disk_ends_the_retention_pause() {
 
     for (lacks_room, first) in [(false, 1), (true, 90)] {
         stage.shard.set_lacks_room(lacks_room);
-        stage.shard.trim_histories("till", Retention::Last(10), String::new()).await.unwrap();
+        trim_histories(&stage.shard, "till", Retention::Last(10), String::new()).await.unwrap();
         let page = stage.shard.events(&EntityKey::new("till", "a").unwrap(), 0, 1).await.unwrap().unwrap();
         assert_eq!(page.events[0].version, first);
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use berth_node_entity::Registry;
 use berth_node_shard::group::Staleness;
+use berth_node_shard::maintenance::derived::backfill::backfill;
 use berth_node_shard::reads::query::{Plan, Query};
 use berth_node_shard::reads::{feed, listing};
 use berth_node_storage::store::Span;
@@ -145,7 +146,7 @@ async fn queries_are_whole_while_index_rows_move() {
     let (changed, unchanged): (Vec<_>, Vec<_>) = ids_in(part).into_iter().partition(|id| id.ends_with(['2', '7']));
     lower.send_all(changed.iter().map(|id| Ask::increment(id))).await;
     lower.apply_all().await;
-    while lower.shard.backfill(3).await.unwrap() {
+    while backfill(&lower.shard, 3).await.unwrap() {
         steps += 1;
         for descending in [false, true] {
             let (mut found, mut after) = (Vec::new(), Some(Vec::new()));

@@ -208,7 +208,7 @@ async fn congestion_puts_off_timers_that_send() {
     }
     pass(&stage, Duration::from_secs(12)).await;
     assert_eq!((expired(&stage, "sending").await, expired(&stage, "a").await), (0, 1));
-    let held = || stage.shard.setbacks().held_timer.get(stage.seams.clock.wall_micros());
+    let held = || stage.shard.setbacks.held_timer.get(stage.seams.clock.wall_micros());
     let (since_micros, entity) = held().unwrap();
     assert!(entity.id() == "sending" && since_micros + 10_000_000 < stage.seams.clock.wall_micros());
 

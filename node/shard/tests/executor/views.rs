@@ -7,6 +7,7 @@ use berth_node_entity::script::{
     Activity, Code, Deployment, Engine, Failure, Function, Host, Invocation, Modules, Options as EngineOptions, Pace,
     Ran,
 };
+use berth_node_shard::maintenance::derived::backfill::backfill;
 use berth_node_shard::reads::query::{Error, Plan, Query};
 use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
@@ -130,7 +131,7 @@ pub(crate) async fn deploy_boxes(stage: &Stage, state_version: u32) {
     let row = Deployment { number, time_micros: number, modules: Modules::new(), manifest }.encode();
     let (is_deployed, ()) = tokio::join!(internal.deploy(row, stage.shard.deployment_id()), stage.apply_all());
     assert!(is_deployed);
-    while stage.shard.backfill(64).await.unwrap() {}
+    while backfill(&stage.shard, 64).await.unwrap() {}
     assert!(!stage.shard.is_building());
 }
 

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use berth_node_entity::Registry;
 use berth_node_shard::Shard;
-use berth_node_shard::maintenance::split::Refusal;
+use berth_node_shard::maintenance::jobs::recounting::recount_keys;
+use berth_node_shard::maintenance::split::{Refusal, prepare_split};
+use berth_node_shard::maintenance::warming;
 use berth_node_shard::state::machine::Verdict;
 use berth_node_shard::state::residency::Residency;
 use berth_node_storage::disk::SimulatedDisk;
@@ -190,7 +192,7 @@ async fn no_record_of_a_foreign_entity_is_applied() {
     assert_eq!(version(&node.open(1), &high).await, 1);
     assert_eq!(run(&upper, both).await, [Verdict::WrongShard, Verdict::Applied]);
     assert_eq!(version(&upper, &high).await, 2);
-    assert_eq!((lower.busiest(9), upper.busiest(9)), (vec![low], vec![high]));
+    assert_eq!((warming::busiest(&lower, 9), warming::busiest(&upper, 9)), (vec![low], vec![high]));
 }
 
 #[tokio::test(start_paused = true)]
@@ -262,7 +264,7 @@ async fn keys_survive_two_doublings_a_restart_and_a_move() {
         let mut shards = vec![first];
         for at in [0, 0, 1] {
             if is_prepared {
-                shards[at].prepare_split(shards[at].part(), false).await.unwrap();
+                prepare_split(&shards[at], shards[at].part(), false).await.unwrap();
             }
             let upper = double(&shards[at]).await;
             shards.push(upper);
@@ -330,13 +332,13 @@ async fn preparing_is_refused_with_a_reason() {
     let (node, key) = (Node::on(SimulatedDisk::new(), 10_000).await, key_in(part(0, 1)));
     let shard = node.open(0);
     apply(&shard, Batch::new(TERM, (0..38).map(|number| record(&key, number, 1 + number)).collect())).await;
-    let refusal = async |part, disk_is_low| shard.prepare_split(part, disk_is_low).await.unwrap_err();
+    let refusal = async |part, disk_is_low| prepare_split(&shard, part, disk_is_low).await.unwrap_err();
     assert!(matches!(refusal(part(0, 2), false).await, Refusal::OtherPart(found) if found == part(0, 1)));
     assert!(matches!(refusal(part(0, 1), true).await, Refusal::Disk));
     assert!(matches!(refusal(part(0, 1), false).await, Refusal::Keys(38)));
     // The first key expires.
     run(&shard, [record(&key, 99, LIFETIME + 1)]).await;
-    shard.prepare_split(part(0, 1), false).await.unwrap();
+    prepare_split(&shard, part(0, 1), false).await.unwrap();
 }
 
 /// Three full segments and an open one. A busy entity gives the lower half three quarters of each.
@@ -350,11 +352,11 @@ async fn halves_count_only_their_own_keys() {
     for first in (0..KEYS).step_by(1000) {
         run(&lower, (first..first + 1000).map(keyed)).await;
     }
-    assert!(!lower.recount_keys().await.unwrap(), "a founding shard has inherited nothing");
+    assert!(!recount_keys(&lower).await.unwrap(), "a founding shard has inherited nothing");
     let whole = lower.machine().window.segments.bytes().closed;
     let upper = double(&lower).await;
     for half in [&lower, &upper] {
-        while half.recount_keys().await.unwrap() {}
+        while recount_keys(&half).await.unwrap() {}
     }
     node.store.checkpoint().await.unwrap();
     let (restarted, other) = (node.killed().await, Node::new().await);
@@ -364,14 +366,14 @@ async fn halves_count_only_their_own_keys() {
     assert_eq!(lower.machine().window.len(), 15_000);
     assert_eq!(node.residency.key_figures().keys, 20_000);
     for upper in [upper, restarted.open(1), installed] {
-        assert!(!upper.recount_keys().await.unwrap(), "nothing is read again");
+        assert!(!recount_keys(&upper).await.unwrap(), "nothing is read again");
         let filters = upper.machine().window.segments.bytes();
         assert_eq!((upper.machine().window.len(), filters.closed, filters.lacking), (5000, whole / 4, 0));
         let retries = run(&upper, (0..KEYS).filter(is_high).step_by(3).map(keyed)).await;
         assert!(retries.iter().all(|verdict| *verdict == Verdict::KnownKey));
         run(&upper, [record(&high, KEYS, 2 * SECOND)]).await;
         run(&upper, [record(&high, KEYS + 1, 20 * SECOND)]).await;
-        assert!(!upper.recount_keys().await.unwrap(), "new segments have only its own keys");
+        assert!(!recount_keys(&upper).await.unwrap(), "new segments have only its own keys");
         assert_eq!(upper.machine().window.len(), 5002);
     }
 }

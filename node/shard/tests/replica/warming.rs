@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use berth_node_entity::Registry;
 use berth_node_shard::Shard;
+use berth_node_shard::maintenance::warming;
 use berth_node_shard::state::residency::Residency;
 use berth_node_storage::disk::SimulatedDisk;
 use berth_node_storage::store::{
@@ -94,21 +95,21 @@ async fn a_near_checkpoint_comes_before_the_hand_off() {
 
     write(2).await;
     sleep(interval / 2).await;
-    target.prepare_to_own(&[]).await.unwrap();
+    warming::prepare_to_own(&target, &[]).await.unwrap();
     assert_eq!(durable(), Some(1), "a distant checkpoint keeps its time");
 
     sleep(interval * 9 / 20).await;
-    target.prepare_to_own(&[]).await.unwrap();
+    warming::prepare_to_own(&target, &[]).await.unwrap();
     assert_eq!(durable(), Some(2), "a near one is brought forward");
 
     write(3).await;
     sleep(interval + CHECKPOINT_TAKES / 2).await;
     assert_eq!(durable(), Some(2), "and does not also come at its time");
-    target.prepare_to_own(&[]).await.unwrap();
+    warming::prepare_to_own(&target, &[]).await.unwrap();
     assert_eq!(durable(), Some(3), "a running one is waited for");
 
     write(4).await;
-    target.prepare_to_own(&[]).await.unwrap();
+    warming::prepare_to_own(&target, &[]).await.unwrap();
     assert_eq!(durable(), Some(3), "a series of hand-offs shares one");
 }
 
@@ -121,26 +122,26 @@ async fn a_warmed_replica_has_the_same_entities_in_memory_in_the_same_order_of_u
     for number in [7, 3, 11] {
         owner.resident(&key(number)).unwrap();
     }
-    let busiest = owner.busiest(50);
+    let busiest = warming::busiest(&owner, 50);
     assert_eq!(busiest[..4], [key(11), key(3), key(7), key(ENTITIES - 1)]);
 
     let (follower, _) = replica(64 << 20, 500).await;
     // One of the requested entities is in memory already, and one that is not requested.
     follower.load(vec![key(100), key(3)]).await.unwrap();
-    assert_eq!(follower.warm(&busiest).await.unwrap(), 50);
-    assert_eq!(follower.busiest(50), busiest);
+    assert_eq!(warming::warm(&follower, &busiest).await.unwrap(), 50);
+    assert_eq!(warming::busiest(&follower, 50), busiest);
     assert_eq!(follower.machine().entities.len(), 51);
     assert_eq!(follower.resident(&key(11)).unwrap().version, 1);
-    assert_eq!(follower.warm(&[]).await.unwrap(), 0);
+    assert_eq!(warming::warm(&follower, &[]).await.unwrap(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn warming_takes_an_eighth_of_the_budget_and_the_busiest_come_first() {
     let all: Vec<_> = (0..ENTITIES).map(key).collect();
     let (follower, residency) = replica(4 << 20, 20_000).await;
-    let warmed = follower.warm(&all).await.unwrap();
+    let warmed = warming::warm(&follower, &all).await.unwrap();
     assert!((10..40).contains(&warmed), "{warmed}");
-    assert_eq!(follower.busiest(warmed), all[..warmed]);
+    assert_eq!(warming::busiest(&follower, warmed), all[..warmed]);
     assert!(residency.bytes() < (1 << 20) + (1 << 19), "{}", residency.bytes());
     assert_eq!(residency.passivated(), 0);
 }
@@ -151,7 +152,7 @@ async fn the_budget_holds_whatever_is_warmed() {
     let all: Vec<_> = (0..ENTITIES).map(key).collect();
     for bytes_max in [0, 1_000, 200_000] {
         let (follower, residency) = replica(bytes_max, 20_000).await;
-        follower.warm(&all).await.unwrap();
+        warming::warm(&follower, &all).await.unwrap();
         assert!(residency.bytes() <= bytes_max, "{} of {bytes_max}", residency.bytes());
     }
 }

@@ -9,7 +9,7 @@ use berth_shared::ids::{ShardId, Term};
 use berth_shared::round_trip::TimeLimit;
 
 use super::{Comparison, Record};
-use crate::shard::maintenance::digests::{Digest, Listing, Name, Point, Range};
+use crate::shard::maintenance::digests::{Digest, Listing, Name, Point, Range, digest_stored, list_stored};
 use crate::shard::table::Replica;
 
 /// Time for a replica to reach the point of a request, and the interval at which it looks.
@@ -62,12 +62,12 @@ impl Comparison {
         match ask {
             Ask::List(point, after) => {
                 let listing =
-                    hosted.shard.clone().list_stored(point, after).await.map_err(|error| error.to_string())?;
+                    list_stored(hosted.shard.clone(), point, after).await.map_err(|error| error.to_string())?;
                 Ok(Answer::Listing(listing.ok_or(NOT_AT_POINT)?, busy()))
             }
             Ask::Digest(point, ranges) => {
                 let digests =
-                    hosted.shard.clone().digest_stored(point, ranges).await.map_err(|error| error.to_string())?;
+                    digest_stored(hosted.shard.clone(), point, ranges).await.map_err(|error| error.to_string())?;
                 Ok(Answer::Digests(digests.ok_or(NOT_AT_POINT)?, busy()))
             }
             Ask::Keep(record) => {

@@ -36,7 +36,7 @@ pub(in crate::executor) fn joins_backlog(
     match queued.internal() {
         Some(InternalCommand::Receive { envelope, held_up, .. }) => {
             let would_hold_up = |command: &Command| {
-                let waited = basis.shard.executor.costs.lock().held_up.saturating_sub(*held_up);
+                let waited = basis.shard.costs.lock().held_up.saturating_sub(*held_up);
                 command.ahead.prepared.is_none()
                     && basis.version.allows(ClusterVersion::BACKLOGS)
                     && (waited > basis.seams.time(TURN)

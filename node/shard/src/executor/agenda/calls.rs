@@ -130,7 +130,7 @@ pub(in crate::executor) fn drops_result(basis: &Basis, command: &Command) -> boo
 /// The marks that are committed together with these calls, whose rows are `rows`. Other calls get theirs from the relay, which
 /// may be too late before a hand-off or a failover. Under a hold there are none: the lost history may have sent the same call.
 pub(in crate::executor) fn first_marks(basis: &Basis, calls: &[Call], rows: &[AgendaChange]) -> Vec<AgendaChange> {
-    let is_paused = basis.shard.attempts().is_paused(basis.seams.clock.now());
+    let is_paused = basis.shard.attempts.is_paused(basis.seams.clock.now());
     let machine = basis.shard.machine();
     if machine.agenda.calls.is_held() || !basis.version.allows(ClusterVersion::CALL_MARKS) {
         return Vec::new();
@@ -211,7 +211,7 @@ fn removal_since(basis: &Basis, call: &Envelope, internal: &InternalCommand) -> 
 
 /// Every result that its entity never gets passes through here.
 fn report_dropped(basis: &Basis, call: &Envelope, cause: &str) {
-    basis.shard.setbacks().dropped_results.note(&call.to, basis.shard.seams.clock.now());
+    basis.shard.setbacks.dropped_results.note(&call.to, basis.shard.seams.clock.now());
     tracing::warn!(id = call.id(), "the result of a call is dropped, because {cause}");
 }
 

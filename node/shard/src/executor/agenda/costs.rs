@@ -102,7 +102,7 @@ impl Meter {
         }
         let spent = self.prepared + shard.seams.clock.now().since(self.began) + take_pretended();
 
-        let mut costs = shard.executor.costs.lock();
+        let mut costs = shard.costs.lock();
         costs.charge(&command.key, command.is_timer(), spent);
         if command.received().is_some() {
             // Limited, because the thread may have lost its processor during a quick decision.

@@ -153,7 +153,7 @@ pub(in crate::executor) fn check_disks(shard: &Shard, command: &Command, deletes
 pub(in crate::executor) fn hold_timer(shard: &Shard, queued: &Queued) -> Option<Vec<AgendaChange>> {
     let (timer, now_micros) = (queued.command().filter(|command| command.is_timer())?, shard.seams.clock.wall_micros());
     let later = agenda::put_off(now_micros, NO_ROOM_MICROS, &timer.key);
-    shard.setbacks().held_timer.note(&timer.key, now_micros, agenda::read_due(&later.key)?);
+    shard.setbacks.held_timer.note(&timer.key, now_micros, agenda::read_due(&later.key)?);
     Some(timer.settled_with(Some(later)))
 }
 
@@ -317,12 +317,12 @@ fn move_timers(
     rows: &mut Vec<AgendaChange>,
 ) {
     if let Some(at) = timers.after.map(Timestamp::as_micros).filter(|at| has_rung && *at <= now) {
-        let mut earliest = shard.executor.overdue_micros.lock();
+        let mut earliest = shard.setbacks.overdue_micros.lock();
         *earliest = Some(earliest.map_or(at, |earliest| earliest.min(at)));
     }
 
     let is_mistaken = timers.after.is_some_and(|at| at.as_micros() > AT_ONCE_MICROS_MAX && !at.is_plausible());
-    if is_mistaken && shard.executor.early_timers.lock().insert(command.kind.name()) {
+    if is_mistaken && shard.setbacks.early_timers.lock().insert(command.kind.name()) {
         tracing::warn!(
             kind = command.kind.name(),
             "a timer rings at once, because its time looks like seconds or like a duration; due counts from 1970, in \

@@ -100,9 +100,9 @@ impl AgendaDecider {
             }
             self.batches.stopped_timers.increment();
             if timer_interval_micros == FAILED_TIMER_MICROS {
-                basis.shard.setbacks().failed_timers.note(entity.kind(), basis.seams.clock.now());
+                basis.shard.setbacks.failed_timers.note(entity.kind(), basis.seams.clock.now());
             }
-            basis.shard.executor.failed_due.lock().get_or_insert_with(|| format!("the timer of {}", entity.as_str()));
+            basis.shard.setbacks.failed_due.lock().get_or_insert_with(|| format!("the timer of {}", entity.as_str()));
             let later = agenda::put_off(basis.seams.clock.wall_micros(), timer_interval_micros, entity);
             return Some((internal.settled_with(Some(later)), time_micros));
         }
@@ -112,7 +112,7 @@ impl AgendaDecider {
         }
         let mut envelope = to_store(basis, internal, time_micros)?;
         if internal.settles().is_some_and(|key| agenda::read_due(key).is_some()) {
-            basis.shard.executor.failed_due.lock().get_or_insert_with(|| format!("a message to {}", envelope.to));
+            basis.shard.setbacks.failed_due.lock().get_or_insert_with(|| format!("a message to {}", envelope.to));
         }
 
         // Stored, so that the loop does not begin again when the count is forgotten.

@@ -41,7 +41,7 @@ pub(in crate::executor) fn verdict_without_kind(
     }
 
     let Some(notice) = command.notice() else { return Ok(None) };
-    shard.executor.awaited_claims.note(&command.key, notice);
+    shard.awaited_claims.note(&command.key, notice);
     let Some(fields) = shard.registry().unique_fields(command.key.kind()).cloned() else {
         // After a rollback, the kind would take this for the grant of an empty value, and lose the one that it holds.
         return Ok(notice.is_unasked().then(|| Verdict::without_events(view, Outcome::done())));

@@ -42,7 +42,7 @@ pub(in crate::executor) fn check_limit(
 
     if command.envelope().is_some_and(|envelope| must_drop(&basis.shard, envelope, row, verdict)) {
         batches.stopped_messages.increment();
-        basis.shard.setbacks().dropped_messages.note(command.key.kind(), basis.seams.clock.now());
+        basis.shard.setbacks.dropped_messages.note(command.key.kind(), basis.seams.clock.now());
         tracing::warn!(id, entity, cause, "a message is dropped, because of a limit");
         return Ok(());
     }

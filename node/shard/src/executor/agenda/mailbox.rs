@@ -60,7 +60,7 @@ impl InternalMailbox {
     pub fn message(&self, received: Received, row: &[u8]) -> Option<Done> {
         let envelope = Envelope::read(row)?;
         let now = self.seams.clock.wall_micros();
-        let held_up = self.shard.executor.costs.lock().held_up;
+        let held_up = self.shard.costs.lock().held_up;
         match envelope.at_micros.filter(|at| *at > now && !planted::is(Bug::IgnoreMessageTime)) {
             Some(at_micros) => self.submit(None, InternalCommand::Postpone { envelope, received, at_micros }),
             None => {

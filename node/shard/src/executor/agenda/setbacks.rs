@@ -3,6 +3,8 @@
 
 use std::collections::VecDeque;
 
+use std::collections::BTreeSet;
+
 use parking_lot::Mutex;
 
 use berth_shared::key::EntityKey;
@@ -19,6 +21,13 @@ pub struct Setbacks {
     pub dropped_messages: Latest,
     pub dropped_results: Callers,
     pub held_timer: HeldTimer,
+    /// A timer that is due again as soon as it has rung must wait a moment. This is the earliest time that such a timer has asked
+    /// for, until the node takes it.
+    pub overdue_micros: Mutex<Option<u64>>,
+    /// Names the first timer or postponed message that has failed, until the node takes it.
+    pub failed_due: Mutex<Option<String>>,
+    /// The kinds for which the log has named an implausible time of a timer.
+    pub(super) early_timers: Mutex<BTreeSet<&'static str>>,
 }
 
 /// The last entities whose calls have lost their results, each with the time, the latest first.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use hashbrown::HashMap;
+use parking_lot::Mutex;
 
 use berth_shared::key::EntityKey;
 use berth_shared::seam::BootInstant;
@@ -18,8 +19,12 @@ const COMMANDS_MIN: u64 = 1000;
 /// Limit on the families that are counted in a period. One with most of the commands is among the first.
 const FAMILIES_MAX: usize = 1024;
 
+/// The result of the last period.
+#[derive(Debug, Default)]
+pub struct BusiestFamily(Mutex<Option<Busiest>>);
+
 #[derive(Clone, Debug)]
-pub(crate) struct Busiest {
+struct Busiest {
     root: EntityKey,
     percent: u8,
     until: BootInstant,
@@ -46,7 +51,7 @@ impl Counting {
             let result = std::mem::replace(self, Self::new(now)).result();
             // After a longer time, the shard has been idle.
             let recent = result.filter(|_| elapsed < 2 * PERIOD);
-            *shard.executor.busiest.lock() =
+            *shard.busiest_family.0.lock() =
                 recent.map(|(root, percent)| Busiest { root, percent, until: now + 3 * PERIOD });
         }
 
@@ -69,11 +74,11 @@ impl Counting {
     }
 }
 
-impl Shard {
+impl BusiestFamily {
     /// The root of the family that has recently had most of the shard's commands while those had to wait, and its share in percent.
-    pub fn busiest_family(&self) -> Option<(EntityKey, u8)> {
-        let Busiest { root, percent, until } = self.executor.busiest.lock().clone()?;
-        (self.seams.clock.now() < until).then_some((root, percent))
+    pub fn get(&self, now: BootInstant) -> Option<(EntityKey, u8)> {
+        let Busiest { root, percent, until } = self.0.lock().clone()?;
+        (now < until).then_some((root, percent))
     }
 }
 

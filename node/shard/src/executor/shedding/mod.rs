@@ -18,7 +18,6 @@ use parking_lot::Mutex;
 use berth_shared::protocol::shedding::Overload;
 use berth_shared::seam::BootInstant;
 
-use crate::Shard;
 use expiries::Expiries;
 use ticket::Counts;
 pub use ticket::Ticket;
@@ -39,7 +38,7 @@ pub struct Arrival {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Shedder {
+pub struct Shedder {
     counts: Arc<Counts>,
     signs: Mutex<Signs>,
 }
@@ -52,25 +51,24 @@ struct Signs {
     sources: VecDeque<(String, BootInstant)>,
 }
 
-impl Shard {
+impl Shedder {
     /// Counts a command towards the shard's queue. The ticket belongs into the command's answer.
     pub fn admit(&self, Arrival { now, deadline, latency_target }: Arrival) -> Ticket {
-        let Shedder { counts, signs } = &self.executor.shedder;
-        signs.lock().expiries.observe(now, counts.expired());
+        self.signs.lock().expiries.observe(now, self.counts.expired());
 
         // The rest of the attempt is for the commit, or for the refusal's way back.
         let expires = latency_target.map(|_| now + deadline.since(now) * 3 / 4);
-        Ticket::new(counts, now, expires)
+        Ticket::new(&self.counts, now, expires)
     }
 
     /// Notes that a command of this shard was refused because too many others are unanswered.
     pub fn note_excess(&self) {
-        self.executor.shedder.counts.count_excess();
+        self.counts.count_excess();
     }
 
     /// Takes a gateway's report.
     pub fn note_overload(&self, overload: Overload<'_>, now: BootInstant) {
-        let mut signs = self.executor.shedder.signs.lock();
+        let mut signs = self.signs.lock();
         signs.sources.retain(|(source, _)| source != overload.source);
         signs.sources.push_front((overload.source.to_owned(), now));
         signs.sources.truncate(SOURCES_MAX);
@@ -83,7 +81,7 @@ impl Shard {
 
     /// Describes those requests for people.
     pub fn overload_sources(&self, now: BootInstant) -> Vec<String> {
-        let signs = self.executor.shedder.signs.lock();
+        let signs = self.signs.lock();
         let is_recent = |at: BootInstant| now.since(at) < REPORTED_FOR;
         let reported = signs.sources.iter().filter(|(_, at)| is_recent(*at));
 

@@ -16,12 +16,12 @@ use berth_shared::planted::{self, Bug};
 use berth_shared::protocol::query::row::UNREADABLE;
 
 use crate::Shard;
+use crate::maintenance::derived::removal::{purge, sweep};
 use crate::state::derived::history::{self, Commands};
 use crate::state::derived::layout::{self, IndexKeys, Status};
 use crate::state::derived::maintained::{Generation, Maintained, Since};
 use crate::state::derived::separation;
 use crate::state::derived::view::damaged;
-use crate::state::entities::Entities;
 use crate::state::machine::rehydrate;
 use crate::state::updated;
 
@@ -76,126 +76,97 @@ struct Computed {
     rows: Vec<(usize, Row)>,
 }
 
-impl Shard {
-    /// True if this replica lacks rows of a declared feed or index.
-    pub fn is_building(&self) -> bool {
-        !self.definitions().is_empty() && self.machine().derived.is_building()
-    }
+/// True if [`backfill`] has something to do.
+pub fn needs_backfill(shard: &Shard) -> bool {
+    shard.machine().derived.next_step().is_some()
+}
 
-    /// True if [`Self::backfill`] has something to do.
-    pub fn needs_backfill(&self) -> bool {
-        self.machine().derived.next_step().is_some()
-    }
+/// True if the next step of [`backfill`] makes the store larger.
+pub fn is_adding_rows(shard: &Shard) -> bool {
+    matches!(shard.machine().derived.next_step(), Some(Step::Feed { .. } | Step::Indexes { .. } | Step::Move { .. }))
+}
 
-    /// True if the next step of [`Self::backfill`] makes the store larger.
-    pub fn is_adding_rows(&self) -> bool {
-        matches!(self.machine().derived.next_step(), Some(Step::Feed { .. } | Step::Indexes { .. } | Step::Move { .. }))
-    }
+/// Takes one step that visits at most `entities_max` entities, or removes some rows. Returns false if there was nothing to
+/// do. A step that fails, as while a snapshot is installed, can be repeated.
+pub fn backfill(shard: &Shard, entities_max: usize) -> BoxFuture<'_, Result<bool, store::Error>> {
+    Box::pin(async move {
+        let _step = shard.state.backfilling.lock().await;
+        backfill_step(shard, entities_max).await
+    })
+}
 
-    /// Takes one step that visits at most `entities_max` entities, or removes some rows. Returns false if there was nothing to
-    /// do. A step that fails, as while a snapshot is installed, can be repeated.
-    pub fn backfill(&self, entities_max: usize) -> BoxFuture<'_, Result<bool, store::Error>> {
-        Box::pin(async move {
-            let _step = self.state.backfilling.lock().await;
-            self.backfill_step(entities_max).await
-        })
-    }
-
-    /// The caller holds the lock for steps.
-    pub(super) async fn backfill_step(&self, entities_max: usize) -> Result<bool, store::Error> {
-        let (generation, step) = {
-            let machine = self.machine();
-            (Generation::of(&machine), machine.derived.next_step())
-        };
-        match step {
-            None => return Ok(false),
-            Some(Step::Sweep { from, kept }) => self.sweep(generation, from, kept).await?,
-            Some(Step::Retire) => self.write_derived(generation, |derived, _| derived.retire_superseded()).await?,
-            Some(Step::Purge { due }) => self.purge(generation, due).await?,
-            Some(Step::Feed { kind, status }) => self.backfill_feed(generation, &kind, status, entities_max).await?,
-            Some(Step::Indexes { kind, declared, after }) => {
-                let page = self.list(&kind, after.clone(), entities_max).await?;
-                let advance = |derived: &mut Maintained| derived.advance_indexes(&kind, &after, &page);
-                self.backfill_indexes(generation, declared, &page.keys, advance).await?;
-            }
-            Some(Step::Move { kind, declared, from }) => {
-                self.move_rows(generation, &kind, declared, from, entities_max).await?;
-            }
-            Some(Step::Retry { kind, declared, hash, after }) => {
-                let (store, id, of) = (self.store.clone(), self.id, kind.clone());
-                let page = self.blocking(move || unreadable(&store, id, (&of, hash), &after, entities_max)).await?;
-                let advance = |derived: &mut Maintained| {
-                    if let Some(indexes) = derived.kinds.get_mut(&kind).and_then(|status| status.indexes.as_mut()) {
-                        indexes.retry_after.clone_from(&page.more_after);
-                    }
-                };
-                self.backfill_indexes(generation, declared, &page.keys, advance).await?;
-            }
+/// The caller holds the lock for steps.
+pub(super) async fn backfill_step(shard: &Shard, entities_max: usize) -> Result<bool, store::Error> {
+    let (generation, step) = {
+        let machine = shard.machine();
+        (Generation::of(&machine), machine.derived.next_step())
+    };
+    match step {
+        None => return Ok(false),
+        Some(Step::Sweep { from, kept }) => sweep(shard, generation, from, kept).await?,
+        Some(Step::Retire) => shard.write_derived(generation, |derived, _| derived.retire_superseded()).await?,
+        Some(Step::Purge { due }) => purge(shard, generation, due).await?,
+        Some(Step::Feed { kind, status }) => backfill_feed(shard, generation, &kind, status, entities_max).await?,
+        Some(Step::Indexes { kind, declared, after }) => {
+            let page = list(shard, &kind, after.clone(), entities_max).await?;
+            let advance = |derived: &mut Maintained| derived.advance_indexes(&kind, &after, &page);
+            backfill_indexes(shard, generation, declared, &page.keys, advance).await?;
         }
-        Ok(true)
-    }
-
-    /// Ends the background work for good, before the replica is deleted or opened again.
-    pub fn close_derived(&self) {
-        self.machine().derived.is_closed = true;
-    }
-
-    /// Writes the rows that `change` adds, unless the shard's content is no longer that of `generation`.
-    pub(super) async fn write_derived(
-        &self,
-        generation: Generation,
-        change: impl FnOnce(&mut Maintained, &mut Entities),
-    ) -> Result<(), store::Error> {
-        self.store.room().await?;
-        let _turn = self.state.deriving.lock().await;
-        let machine = &mut *self.machine();
-        if Generation::of(machine) != generation || machine.derived.is_closed {
-            return Ok(());
+        Some(Step::Move { kind, declared, from }) => {
+            move_rows(shard, generation, &kind, declared, from, entities_max).await?;
         }
-        change(&mut machine.derived, &mut machine.entities);
-        self.report(machine);
-        match machine.derived.unwritten.is_empty() {
-            true => Ok(()),
-            false => self.store.write_now(machine.derived_changes()),
+        Some(Step::Retry { kind, declared, hash, after }) => {
+            let of = kind.clone();
+            let page =
+                shard.read_store(move |store, id| unreadable(store, id, (&of, hash), &after, entities_max)).await?;
+            let advance = |derived: &mut Maintained| {
+                if let Some(indexes) = derived.kinds.get_mut(&kind).and_then(|status| status.indexes.as_mut()) {
+                    indexes.retry_after.clone_from(&page.more_after);
+                }
+            };
+            backfill_indexes(shard, generation, declared, &page.keys, advance).await?;
         }
     }
+    Ok(true)
+}
 
-    /// Lists entities, deleted ones included. Those that appear later get their rows when they are applied.
-    async fn list(&self, kind: &str, after: String, limit: usize) -> Result<Page, store::Error> {
-        self.list_span(Span { kind: kind.to_owned(), prefix: String::new() }, after, limit).await
-    }
+/// Lists entities, deleted ones included. Those that appear later get their rows when they are applied.
+async fn list(shard: &Shard, kind: &str, after: String, limit: usize) -> Result<Page, store::Error> {
+    list_span(shard, Span { kind: kind.to_owned(), prefix: String::new() }, after, limit).await
+}
 
-    pub(in crate::maintenance) async fn list_span(
-        &self,
-        span: Span,
-        after: String,
-        limit: usize,
-    ) -> Result<Page, store::Error> {
-        let (store, id, kind) = (self.store.clone(), self.id, span.kind.clone());
-        let listed = self.blocking(move || store.list_all(&span, &[(id, after)], limit)).await?;
-        let listed = listed.into_iter().next().unwrap_or_default();
-        let keys = listed.entities.iter().filter_map(|(entity, _)| EntityKey::new(&kind, entity).ok());
-        Ok(Page { keys: keys.collect(), more_after: listed.more_after })
-    }
+pub(in crate::maintenance) async fn list_span(
+    shard: &Shard,
+    span: Span,
+    after: String,
+    limit: usize,
+) -> Result<Page, store::Error> {
+    let kind = span.kind.clone();
+    let listed = shard.read_store(move |store, id| store.list_all(&span, &[(id, after)], limit)).await?;
+    let listed = listed.into_iter().next().unwrap_or_default();
+    let keys = listed.entities.iter().filter_map(|(entity, _)| EntityKey::new(&kind, entity).ok());
+    Ok(Page { keys: keys.collect(), more_after: listed.more_after })
+}
 
-    /// From now on, notes what happens to these entities.
-    fn watch(&self, keys: &[EntityKey]) {
-        self.machine().derived.watched = keys.iter().map(|key| (key.clone(), Since::Unchanged)).collect();
-    }
+/// From now on, notes what happens to these entities.
+fn watch(shard: &Shard, keys: &[EntityKey]) {
+    shard.machine().derived.watched = keys.iter().map(|key| (key.clone(), Since::Unchanged)).collect();
+}
 
-    async fn backfill_feed(
-        &self,
-        generation: Generation,
-        kind: &str,
-        mut status: Status,
-        entities_max: usize,
-    ) -> Result<(), store::Error> {
-        let page = self.list(kind, status.after.clone(), entities_max).await?;
-        self.watch(&page.keys);
-        let (store, id) = (self.store.clone(), self.id);
-        let read = move || read_histories(&store, id, page, &mut status).map(|histories| (histories, status));
-        let (histories, status) = self.blocking(read).await?;
-        self.write_derived(generation, |derived, _| {
+async fn backfill_feed(
+    shard: &Shard,
+    generation: Generation,
+    kind: &str,
+    mut status: Status,
+    entities_max: usize,
+) -> Result<(), store::Error> {
+    let page = list(shard, kind, status.after.clone(), entities_max).await?;
+    watch(shard, &page.keys);
+    let read =
+        move |store: &Store, id| read_histories(store, id, page, &mut status).map(|histories| (histories, status));
+    let (histories, status) = shard.read_store(read).await?;
+    shard
+        .write_derived(generation, |derived, _| {
             let watched = std::mem::take(&mut derived.watched);
             // Whatever is left of an erased entity's history got its rows when it was applied.
             for (key, commands) in histories.iter().filter(|(key, _)| watched.get(key) != Some(&Since::Erased)) {
@@ -206,40 +177,42 @@ impl Shard {
             derived.kinds.entry(kind.to_owned()).or_default().feed = Some(status);
         })
         .await
-    }
+}
 
-    async fn move_rows(
-        &self,
-        generation: Generation,
-        kind: &str,
-        declared: Arc<Indexes>,
-        from: Bytes,
-        entities_max: usize,
-    ) -> Result<(), store::Error> {
-        let (store, id, of, indexes) = (self.store.clone(), self.id, kind.to_owned(), declared.clone());
-        let find = move || separation::movable(&store.shard_view(id)?, (&of, &indexes), &from, entities_max);
-        let separation::Movable { keys, next } = self.blocking(find).await?;
-        let advance = |derived: &mut Maintained| {
-            if let Some(indexes) = derived.kinds.get_mut(kind).and_then(|status| status.indexes.as_mut()) {
-                indexes.move_from = next;
-            }
-        };
-        self.backfill_indexes(generation, declared, &keys, advance).await?;
-        self.note_separation();
-        Ok(())
-    }
+async fn move_rows(
+    shard: &Shard,
+    generation: Generation,
+    kind: &str,
+    declared: Arc<Indexes>,
+    from: Bytes,
+    entities_max: usize,
+) -> Result<(), store::Error> {
+    let (of, indexes) = (kind.to_owned(), declared.clone());
+    let find =
+        move |store: &Store, id| separation::movable(&store.shard_view(id)?, (&of, &indexes), &from, entities_max);
+    let separation::Movable { keys, next } = shard.read_store(find).await?;
+    let advance = |derived: &mut Maintained| {
+        if let Some(indexes) = derived.kinds.get_mut(kind).and_then(|status| status.indexes.as_mut()) {
+            indexes.move_from = next;
+        }
+    };
+    backfill_indexes(shard, generation, declared, &keys, advance).await?;
+    shard.note_separation();
+    Ok(())
+}
 
-    /// Writes the index rows of entities of one kind, together with the progress that `advance` records.
-    pub(in crate::maintenance) async fn backfill_indexes(
-        &self,
-        generation: Generation,
-        declared: Arc<Indexes>,
-        keys: &[EntityKey],
-        advance: impl FnOnce(&mut Maintained),
-    ) -> Result<(), store::Error> {
-        self.watch(keys);
-        let computed = self.compute(declared, keys.to_vec()).await?;
-        self.write_derived(generation, |derived, entities| {
+/// Writes the index rows of entities of one kind, together with the progress that `advance` records.
+pub(in crate::maintenance) async fn backfill_indexes(
+    shard: &Shard,
+    generation: Generation,
+    declared: Arc<Indexes>,
+    keys: &[EntityKey],
+    advance: impl FnOnce(&mut Maintained),
+) -> Result<(), store::Error> {
+    watch(shard, keys);
+    let computed = compute(shard, declared, keys.to_vec()).await?;
+    shard
+        .write_derived(generation, |derived, entities| {
             let watched = std::mem::take(&mut derived.watched);
             derived.count_backfilled(computed.len());
             let range = derived.range_number();
@@ -260,39 +233,38 @@ impl Shard {
             advance(derived);
         })
         .await
-    }
+}
 
-    /// Folds entities and computes their index rows. They do not become resident, which would evict those that are in use.
-    async fn compute(&self, declared: Arc<Indexes>, keys: Vec<EntityKey>) -> Result<Vec<Computed>, store::Error> {
-        let (store, registry, id, of) = (self.store.clone(), self.registry(), self.id, declared.clone());
-        let read = move || {
-            let (mut computed, mut outdated) = (Vec::with_capacity(keys.len()), Vec::new());
-            // One at a time, because each may have a large state and many events.
-            for (key, old) in keys.iter().zip(IndexKeys::read(&store, id, &keys)?) {
-                let Some(stored) = store.entity(id, key)? else { continue };
-                let (version, updated_micros) =
-                    (stored.version, updated::of_stored((&store, id), &registry, key, &stored)?);
-                let rows = if stored.deleted {
-                    Vec::new()
-                } else if let Some(resident) = rehydrate(&registry, key, Some(&stored)) {
-                    of.rows(key.id(), version, updated_micros, resident.state.as_ref())
-                } else {
-                    outdated.push((key.clone(), old, version, updated_micros));
-                    continue;
-                };
-                computed.push(Computed { key: key.clone(), old, rows });
-            }
-            Ok::<_, store::Error>((computed, outdated))
-        };
-        let (mut computed, outdated) = self.blocking(read).await?;
-        for (key, old, version, updated_micros) in outdated {
-            // Loading also stores the renewed state, so that the history is folded only once.
-            let state = self.load(vec![key.clone()]).await?.remove(&key).and_then(|resident| resident.state);
-            let rows = declared.rows(key.id(), version, updated_micros, state.as_ref());
-            computed.push(Computed { key, old, rows });
+/// Folds entities and computes their index rows. They do not become resident, which would evict those that are in use.
+async fn compute(shard: &Shard, declared: Arc<Indexes>, keys: Vec<EntityKey>) -> Result<Vec<Computed>, store::Error> {
+    let (store, registry, id, of) = (shard.store.clone(), shard.registry(), shard.id, declared.clone());
+    let read = move || {
+        let (mut computed, mut outdated) = (Vec::with_capacity(keys.len()), Vec::new());
+        // One at a time, because each may have a large state and many events.
+        for (key, old) in keys.iter().zip(IndexKeys::read(&store, id, &keys)?) {
+            let Some(stored) = store.entity(id, key)? else { continue };
+            let (version, updated_micros) =
+                (stored.version, updated::of_stored((&store, id), &registry, key, &stored)?);
+            let rows = if stored.deleted {
+                Vec::new()
+            } else if let Some(resident) = rehydrate(&registry, key, Some(&stored)) {
+                of.rows(key.id(), version, updated_micros, resident.state.as_ref())
+            } else {
+                outdated.push((key.clone(), old, version, updated_micros));
+                continue;
+            };
+            computed.push(Computed { key: key.clone(), old, rows });
         }
-        Ok(computed)
+        Ok::<_, store::Error>((computed, outdated))
+    };
+    let (mut computed, outdated) = shard.blocking(read).await?;
+    for (key, old, version, updated_micros) in outdated {
+        // Loading also stores the renewed state, so that the history is folded only once.
+        let state = shard.load(vec![key.clone()]).await?.remove(&key).and_then(|resident| resident.state);
+        let rows = declared.rows(key.id(), version, updated_micros, state.as_ref());
+        computed.push(Computed { key, old, rows });
     }
+    Ok(computed)
 }
 
 impl Maintained {

@@ -9,6 +9,7 @@ use berth_shared::key::EntityKey;
 use berth_shared::protocol::query::row::{ABOVE, UNREADABLE};
 
 use crate::Shard;
+use crate::maintenance::derived::backfill::{backfill_indexes, backfill_step, list_span};
 use crate::state::derived::maintained::{Generation, Maintained};
 use crate::state::derived::wanted::FamilyRows;
 use crate::state::derived::{View, separation};
@@ -30,84 +31,82 @@ struct Current {
     is_built: bool,
 }
 
-impl Shard {
-    /// Takes one step that visits at most `entities_max` entities. Returns true once the family has all its rows, though some may
-    /// mark their entities as unreadable.
-    pub(crate) async fn build_family(
-        &self,
-        family: &FamilyRows,
-        build: &mut Build,
-        entities_max: usize,
-    ) -> Result<bool, store::Error> {
-        let _step = self.state.backfilling.lock().await;
-        let Some(current) = self.current_indexes(family).filter(|current| !current.is_built) else { return Ok(true) };
-        if !current.unmaintained.is_empty() {
-            return self.begin_early(family.kind, current, entities_max).await.map(|()| false);
+/// Takes one step that visits at most `entities_max` entities. Returns true once the family has all its rows, though some may
+/// mark their entities as unreadable.
+pub(crate) async fn build_family(
+    shard: &Shard,
+    family: &FamilyRows,
+    build: &mut Build,
+    entities_max: usize,
+) -> Result<bool, store::Error> {
+    let _step = shard.state.backfilling.lock().await;
+    let Some(current) = current_indexes(shard, family).filter(|current| !current.is_built) else { return Ok(true) };
+    if !current.unmaintained.is_empty() {
+        return begin_early(shard, family.kind, current, entities_max).await.map(|()| false);
+    }
+    let Current { generation, declared, hashes, .. } = current;
+    let after = build.done.clone().filter(|(of, _)| *of == generation).map(|(_, id)| id).unwrap_or_default();
+    let store = shard.store.clone();
+    shard.blocking(move || store.check_room(Purpose::Growth)).await?;
+    let span = Span { kind: family.kind.to_owned(), prefix: family.prefix() };
+    let page = list_span(shard, span, after, entities_max).await?;
+    let mut is_built = false;
+    let advance = |derived: &mut Maintained| match page.more_after {
+        Some(id) => build.done = Some((generation, id)),
+        None => {
+            derived.note_built(family, &hashes);
+            is_built = true;
         }
-        let Current { generation, declared, hashes, .. } = current;
-        let after = build.done.clone().filter(|(of, _)| *of == generation).map(|(_, id)| id).unwrap_or_default();
-        let store = self.store.clone();
-        self.blocking(move || store.check_room(Purpose::Growth)).await?;
-        let span = Span { kind: family.kind.to_owned(), prefix: family.prefix() };
-        let page = self.list_span(span, after, entities_max).await?;
-        let mut is_built = false;
-        let advance = |derived: &mut Maintained| match page.more_after {
-            Some(id) => build.done = Some((generation, id)),
-            None => {
-                derived.note_built(family, &hashes);
-                is_built = true;
-            }
-        };
-        self.backfill_indexes(generation, declared, &page.keys, advance).await?;
-        Ok(is_built)
-    }
+    };
+    backfill_indexes(shard, generation, declared, &page.keys, advance).await?;
+    Ok(is_built)
+}
 
-    /// The family's first entities after the id `after` that an index has as unreadable, ascending.
-    pub(crate) async fn unindexed(
-        &self,
-        family: &FamilyRows,
-        after: Option<String>,
-        limit: usize,
-    ) -> Result<Vec<EntityKey>, store::Error> {
-        let hashes = self.current_indexes(family).map(|current| current.hashes).unwrap_or_default();
-        let (viewer, family) = (self.viewer(), family.clone());
-        self.blocking(move || unindexed(&viewer.view()?, &family, &hashes, after, limit)).await
-    }
+/// The family's first entities after the id `after` that an index has as unreadable, ascending.
+pub(crate) async fn unindexed(
+    shard: &Shard,
+    family: &FamilyRows,
+    after: Option<String>,
+    limit: usize,
+) -> Result<Vec<EntityKey>, store::Error> {
+    let hashes = current_indexes(shard, family).map(|current| current.hashes).unwrap_or_default();
+    let (viewer, family) = (shard.viewer(), family.clone());
+    shard.blocking(move || scan_unindexed(&viewer.view()?, &family, &hashes, after, limit)).await
+}
 
-    /// Computes the rows of some of the family's entities again, because the program may have been repaired.
-    pub(crate) async fn reindex(&self, family: &FamilyRows, keys: &[EntityKey]) -> Result<(), store::Error> {
-        let _step = self.state.backfilling.lock().await;
-        let Some(Current { generation, declared, .. }) = self.current_indexes(family) else { return Ok(()) };
-        self.backfill_indexes(generation, declared, keys, |_| {}).await
-    }
+/// Computes the rows of some of the family's entities again, because the program may have been repaired.
+pub(crate) async fn reindex(shard: &Shard, family: &FamilyRows, keys: &[EntityKey]) -> Result<(), store::Error> {
+    let _step = shard.state.backfilling.lock().await;
+    let Some(Current { generation, declared, .. }) = current_indexes(shard, family) else { return Ok(()) };
+    backfill_indexes(shard, generation, declared, keys, |_| {}).await
+}
 
-    /// A sweep may take minutes. Only an index with old rows must wait for it, as after a quick rollback, and then helps it along.
-    async fn begin_early(&self, kind: &str, current: Current, entities_max: usize) -> Result<(), store::Error> {
-        let (viewer, hashes) = (self.viewer(), current.unmaintained.clone());
-        if self.blocking(move || has_rows(&viewer.view()?, &hashes)).await? {
-            return self.backfill_step(entities_max).await.map(drop);
-        }
-        self.write_derived(current.generation, |derived, _| derived.begin_indexes(kind, &current.unmaintained)).await
+/// A sweep may take minutes. Only an index with old rows must wait for it, as after a quick rollback, and then helps it along.
+async fn begin_early(shard: &Shard, kind: &str, current: Current, entities_max: usize) -> Result<(), store::Error> {
+    let (viewer, hashes) = (shard.viewer(), current.unmaintained.clone());
+    if shard.blocking(move || has_rows(&viewer.view()?, &hashes)).await? {
+        return backfill_step(shard, entities_max).await.map(drop);
     }
+    shard.write_derived(current.generation, |derived, _| derived.begin_indexes(kind, &current.unmaintained)).await
+}
 
-    fn current_indexes(&self, family: &FamilyRows) -> Option<Current> {
-        let machine = self.machine();
-        let derived = Some(&machine.derived).filter(|derived| !derived.is_closed)?;
-        let (_, declared) = derived.definitions.indexes().find(|(kind, _)| *kind == family.kind)?;
-        // The replica may not have given up its superseded indexes yet, and their rows must stay whole until then.
-        let maintained = derived.kinds.get(family.kind).and_then(|status| status.indexes.as_ref());
-        let declared = maintained.map_or(declared, |indexes| &indexes.declared);
-        let current = declared.iter().filter(|index| !index.is_superseded);
-        let hashes: Vec<u64> = current.map(|index| index.hash).collect();
-        let is_unmaintained = |hash: &u64| derived.index_status(family.kind, *hash).is_none();
-        Some(Current {
-            generation: Generation::of(&machine),
-            declared: declared.clone(),
-            unmaintained: hashes.iter().copied().filter(is_unmaintained).collect(),
-            is_built: hashes.iter().all(|hash| derived.has_rows_of(family.kind, *hash, &family.root)),
-            hashes,
-        })
-    }
+fn current_indexes(shard: &Shard, family: &FamilyRows) -> Option<Current> {
+    let machine = shard.machine();
+    let derived = Some(&machine.derived).filter(|derived| !derived.is_closed)?;
+    let (_, declared) = derived.definitions.indexes().find(|(kind, _)| *kind == family.kind)?;
+    // The replica may not have given up its superseded indexes yet, and their rows must stay whole until then.
+    let maintained = derived.kinds.get(family.kind).and_then(|status| status.indexes.as_ref());
+    let declared = maintained.map_or(declared, |indexes| &indexes.declared);
+    let current = declared.iter().filter(|index| !index.is_superseded);
+    let hashes: Vec<u64> = current.map(|index| index.hash).collect();
+    let is_unmaintained = |hash: &u64| derived.index_status(family.kind, *hash).is_none();
+    Some(Current {
+        generation: Generation::of(&machine),
+        declared: declared.clone(),
+        unmaintained: hashes.iter().copied().filter(is_unmaintained).collect(),
+        is_built: hashes.iter().all(|hash| derived.has_rows_of(family.kind, *hash, &family.root)),
+        hashes,
+    })
 }
 
 /// True if any of these indexes has a row in a range of the shard or of its ancestors. Blocks.
@@ -123,7 +122,7 @@ fn has_rows(view: &View, hashes: &[u64]) -> Result<bool, store::Error> {
 }
 
 /// Blocks.
-fn unindexed(
+fn scan_unindexed(
     view: &View,
     family: &FamilyRows,
     hashes: &[u64],

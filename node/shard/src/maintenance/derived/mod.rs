@@ -1,6 +1,6 @@
 //! Builds and removes [derived rows](crate::state::derived) in the background.
 
-mod backfill;
+pub mod backfill;
 pub(crate) mod family;
-mod omitted;
+pub mod omitted;
 mod removal;

@@ -15,30 +15,28 @@ use crate::state::derived::View;
 /// Limit on the entities that are looked at, per index of a shard.
 const ENTITIES_MAX: usize = 8;
 
-impl Shard {
-    /// The first such entities of each index, each with the field that is at fault.
-    pub fn omitted_entities(&self) -> BoxFuture<'_, Result<Vec<(EntityKey, String)>, store::Error>> {
-        Box::pin(async move {
-            let (registry, mut found) = (self.registry(), Vec::new());
-            let kinds: Vec<&'static str> = registry.iter().map(|kind| kind.name()).collect();
+/// The first such entities of each index, each with the field that is at fault.
+pub fn omitted_entities(shard: &Shard) -> BoxFuture<'_, Result<Vec<(EntityKey, String)>, store::Error>> {
+    Box::pin(async move {
+        let (registry, mut found) = (shard.registry(), Vec::new());
+        let kinds: Vec<&'static str> = registry.iter().map(|kind| kind.name()).collect();
 
-            for kind in kinds {
-                let Some(indexes) = registry.indexes(kind) else { continue };
-                let hashes: Vec<u64> = indexes.iter().map(|index| index.hash).collect();
-                let viewer = self.viewer();
+        for kind in kinds {
+            let Some(indexes) = registry.indexes(kind) else { continue };
+            let hashes: Vec<u64> = indexes.iter().map(|index| index.hash).collect();
+            let viewer = shard.viewer();
 
-                for key in self.blocking(move || marked(&viewer.view()?, kind, &hashes)).await? {
-                    if self.has_lost(&key) {
-                        continue;
-                    }
-                    let state = self.load(vec![key.clone()]).await?.remove(&key).and_then(|resident| resident.state);
-                    let field = state.and_then(|state| indexes.faulty_field(key.id(), &state));
-                    found.extend(field.map(|field| (key, field.to_owned())));
+            for key in shard.blocking(move || marked(&viewer.view()?, kind, &hashes)).await? {
+                if shard.has_lost(&key) {
+                    continue;
                 }
+                let state = shard.load(vec![key.clone()]).await?.remove(&key).and_then(|resident| resident.state);
+                let field = state.and_then(|state| indexes.faulty_field(key.id(), &state));
+                found.extend(field.map(|field| (key, field.to_owned())));
             }
-            Ok(found)
-        })
-    }
+        }
+        Ok(found)
+    })
 }
 
 /// Blocks.

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use berth_node_storage::store::{self, Direction, RowChange, ShardView, Visit};
+use berth_node_storage::store::{self, Direction, RowChange, ShardView, Store, Visit};
 
 use crate::Shard;
 use crate::state::derived::layout::{self, FeedRow, IndexKeys, Status};
@@ -19,22 +19,22 @@ const REMOVED_MAX: usize = 1024;
 /// Rows that one step reads.
 const READ_MAX: usize = 16_384;
 
-impl Shard {
-    /// Removes some rows outside the `kept` prefixes. If none is left, begins to maintain the declared definitions.
-    pub(super) async fn sweep(
-        &self,
-        generation: Generation,
-        from: Bytes,
-        kept: Vec<Bytes>,
-    ) -> Result<(), store::Error> {
-        let (store, id, discovers_kinds) = (self.store.clone(), self.id, self.definitions().discovers_kinds());
-        let read = move || {
-            let view = store.shard_view(id)?;
-            let kinds = if discovers_kinds { view.kinds()? } else { BTreeSet::new() };
-            Ok::<_, store::Error>((garbage(&view, &from, &kept)?, kinds))
-        };
-        let (garbage, kinds) = self.blocking(read).await?;
-        self.write_derived(generation, |derived, _| {
+/// Removes some rows outside the `kept` prefixes. If none is left, begins to maintain the declared definitions.
+pub(super) async fn sweep(
+    shard: &Shard,
+    generation: Generation,
+    from: Bytes,
+    kept: Vec<Bytes>,
+) -> Result<(), store::Error> {
+    let discovers_kinds = shard.definitions().discovers_kinds();
+    let read = move |store: &Store, id| {
+        let view = store.shard_view(id)?;
+        let kinds = if discovers_kinds { view.kinds()? } else { BTreeSet::new() };
+        Ok::<_, store::Error>((garbage(&view, &from, &kept)?, kinds))
+    };
+    let (garbage, kinds) = shard.read_store(read).await?;
+    shard
+        .write_derived(generation, |derived, _| {
             kinds.iter().for_each(|kind| derived.note_kind(kind));
             derived.sweep_from = garbage.next;
             derived.unwritten.extend(garbage.keys.into_iter().map(layout::remove));
@@ -43,20 +43,19 @@ impl Shard {
             }
         })
         .await
-    }
+}
 
-    /// Continues the first purge. `due` is [`Maintained::purges_due`] before this step.
-    pub(super) async fn purge(&self, generation: Generation, due: u64) -> Result<(), store::Error> {
-        let (store, id) = (self.store.clone(), self.id);
-        let changes = self.blocking(move || purge_some(&store.shard_view(id)?)).await?;
-        self.write_derived(generation, |derived, _| {
+/// Continues the first purge. `due` is [`Maintained::purges_due`] before this step.
+pub(super) async fn purge(shard: &Shard, generation: Generation, due: u64) -> Result<(), store::Error> {
+    let changes = shard.read_store(move |store, id| purge_some(&store.shard_view(id)?)).await?;
+    shard
+        .write_derived(generation, |derived, _| {
             if changes.is_empty() && derived.purges_due == due {
                 derived.purges_due = 0;
             }
             derived.unwritten.extend(changes);
         })
         .await
-    }
 }
 
 impl Maintained {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use berth_node_storage::store::Purpose;
 
 use crate::Shard;
+use crate::maintenance::derived::backfill::{backfill, is_adding_rows};
 use crate::maintenance::driver::{AgreedClock, Job, Next, Pace, Room, Wait};
 
 /// Entities per step.
@@ -28,7 +29,7 @@ impl Job for Backfilling {
     const RETRY_PAUSE_MAX: Duration = Duration::from_millis(500);
 
     fn room(&self) -> Room {
-        if self.shard.is_adding_rows() { Room::Store(Purpose::Growth) } else { Room::Unchecked }
+        if is_adding_rows(&self.shard) { Room::Store(Purpose::Growth) } else { Room::Unchecked }
     }
 
     fn pace(&self) -> Pace {
@@ -36,7 +37,7 @@ impl Job for Backfilling {
     }
 
     async fn step(&mut self, steps: usize, _: &AgreedClock) -> Result<Next<usize>, Wait> {
-        let has_worked = self.shard.backfill(self.forced_entities.unwrap_or(ENTITIES_AT_ONCE)).await?;
+        let has_worked = backfill(&self.shard, self.forced_entities.unwrap_or(ENTITIES_AT_ONCE)).await?;
         Ok(if has_worked && steps + 1 < STEPS_PER_TURN { Next::At(steps + 1) } else { Next::End })
     }
 }

@@ -28,27 +28,25 @@ const PATIENCE_MAX: Duration = Duration::from_secs(600);
 /// Interval at which the entities that a pass has left unclaimed are tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-impl Shard {
-    /// The progress of each kind that has unique fields.
-    pub fn claim_marks(&self) -> Vec<(&'static str, ClaimMark)> {
-        let registry = self.registry();
-        let served = registry.iter().filter(|kind| kind.script().is_none_or(|script| !script.definition().is_removed));
+/// The progress of each kind that has unique fields.
+pub fn claim_marks(shard: &Shard) -> Vec<(&'static str, ClaimMark)> {
+    let registry = shard.registry();
+    let served = registry.iter().filter(|kind| kind.script().is_none_or(|script| !script.definition().is_removed));
 
-        let mark_of = |kind: &'static str| {
-            let declaration = registry.unique_fields(kind)?.declaration();
-            let stored = self.machine().agenda.claim_mark(kind).filter(|mark| mark.declaration == declaration).cloned();
-            let mut mark = stored.unwrap_or_else(|| ClaimMark::first(declaration));
-            // Both halves of a split inherit all ids.
-            mark.unclaimed.retain(|id| EntityKey::new(kind, id).is_ok_and(|key| !self.has_lost(&key)));
-            Some((kind, mark))
-        };
-        served.filter_map(|kind| mark_of(kind.name())).collect()
-    }
+    let mark_of = |kind: &'static str| {
+        let declaration = registry.unique_fields(kind)?.declaration();
+        let stored = shard.machine().agenda.claim_mark(kind).filter(|mark| mark.declaration == declaration).cloned();
+        let mut mark = stored.unwrap_or_else(|| ClaimMark::first(declaration));
+        // Both halves of a split inherit all ids.
+        mark.unclaimed.retain(|id| EntityKey::new(kind, id).is_ok_and(|key| !shard.has_lost(&key)));
+        Some((kind, mark))
+    };
+    served.filter_map(|kind| mark_of(kind.name())).collect()
+}
 
-    /// The fields in which an entity of such a mark has the value of another one, as far as this owner has tried them.
-    pub fn unclaimed_fields(&self, kind: &str, id: &str) -> Option<String> {
-        Some(self.state.unclaimed_fields.lock().get(&EntityKey::new(kind, id).ok()?)?.join(" and "))
-    }
+/// The fields in which an entity of such a mark has the value of another one, as far as this owner has tried them.
+pub fn unclaimed_fields(shard: &Shard, kind: &str, id: &str) -> Option<String> {
+    Some(shard.state.unclaimed_fields.lock().get(&EntityKey::new(kind, id).ok()?)?.join(" and "))
 }
 
 pub(super) async fn run(owner: &Owner) {
@@ -58,7 +56,7 @@ pub(super) async fn run(owner: &Owner) {
     owner.internal.version.exceeds(ClusterVersion(ClusterVersion::CLAIMS_OF_STORED_VALUES.0 - 1)).await;
 
     let (registry, mut passes) = (owner.shard.registry(), Vec::new());
-    for (kind, mark) in owner.shard.claim_marks() {
+    for (kind, mark) in claim_marks(&owner.shard) {
         let fields = registry.unique_fields(kind).cloned();
         passes.extend(fields.map(|fields| claim_kind(owner, Claiming { owner: owner.clone(), kind, fields, mark })));
     }
@@ -127,7 +125,7 @@ impl Claiming {
             tracing::warn!(
                 kind,
                 id,
-                fields = shard.unclaimed_fields(kind, id),
+                fields = unclaimed_fields(shard, kind, id),
                 "this entity shares a unique value with another one, or cannot be read or migrated"
             );
         }
@@ -209,8 +207,7 @@ impl Claim {
         drop(resident);
 
         // A value that is only wanted needs no protection yet, so its outcome is not awaited.
-        let outcomes: Vec<_> =
-            held.iter().map(|(_, value)| shard.executor.awaited_claims.outcome(key, *value)).collect();
+        let outcomes: Vec<_> = held.iter().map(|(_, value)| shard.awaited_claims.outcome(key, *value)).collect();
         if !internal.claim(key).await {
             return Err(Wait::Commit);
         }

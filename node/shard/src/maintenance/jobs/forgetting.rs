@@ -120,9 +120,9 @@ impl Forgetting {
         before_micros: u64,
     ) -> Result<Next<String>, Wait> {
         let (replica, shard) = (&*self.replica, &self.replica.shard);
-        let (store, id, span) =
-            (shard.store.clone(), shard.id, Span { kind: self.kind.to_owned(), prefix: String::new() });
-        let (found, more_after) = shard.blocking(move || list(&store, id, &span, after, before_micros)).await?;
+        let span = Span { kind: self.kind.to_owned(), prefix: String::new() };
+        let (found, more_after) =
+            shard.read_store(move |store, id| list(store, id, &span, after, before_micros)).await?;
         tombstones.extend(found);
         if tombstones.len() < FOUND_ENTITIES_MAX && more_after.is_some() {
             self.found = tombstones;

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 
 use super::Owner;
 use super::migrating::migrate;
-use crate::maintenance::derived::family::Build;
+use crate::maintenance::derived::family::{Build, build_family, reindex, unindexed};
 use crate::maintenance::driver::{AgreedClock, Job, Name, Next, Pace, Pass, Room, Stepped, Wait};
 use crate::state::derived::maintained::Generation;
 use crate::state::derived::wanted::FamilyRows;
@@ -80,12 +80,12 @@ impl Job for Indexing {
 
     async fn step(&mut self, repaired: Option<String>, _: &AgreedClock) -> Result<Next<Option<String>>, Wait> {
         let (shard, family) = (&self.owner.shard, &self.family);
-        if !shard.build_family(family, &mut self.build, ENTITIES_AT_ONCE).await? {
+        if !build_family(shard, family, &mut self.build, ENTITIES_AT_ONCE).await? {
             return Ok(Next::At(repaired));
         }
 
         // It goes on after a failure, because queries must find the later entities.
-        let keys = shard.unindexed(family, repaired, ENTITIES_AT_ONCE).await?;
+        let keys = unindexed(shard, family, repaired, ENTITIES_AT_ONCE).await?;
         if let Some(last) = keys.last() {
             self.repair(&keys).await?;
             if keys.len() == ENTITIES_AT_ONCE {
@@ -96,7 +96,7 @@ impl Job for Indexing {
         shard.state.wanted_families.lock().note_prepared(family, self.generation);
         shard.state.agenda_changed.notify_waiters();
 
-        if let Some(omitted) = shard.unindexed(family, None, 1).await?.pop() {
+        if let Some(omitted) = unindexed(shard, family, None, 1).await?.pop() {
             let (kind, id) = (omitted.kind(), omitted.id());
             tracing::warn!(kind, id, "an index omits this entity, so commands cannot query that index in its family");
             self.has_failed = true;
@@ -116,7 +116,7 @@ impl Indexing {
     async fn repair(&self, keys: &[EntityKey]) -> Result<(), store::Error> {
         let Self { owner, family, .. } = self;
         if owner.shard.registry().get(family.kind).is_none_or(|kind| kind.script().is_none()) {
-            return owner.shard.reindex(family, keys).await;
+            return reindex(&owner.shard, family, keys).await;
         }
         migrate(owner, family.kind, keys.to_vec()).await;
         Ok(())

@@ -4,19 +4,19 @@
 //! shard. Those store a mark from which the next owner continues, or have steps that can be repeated.
 
 mod backfilling;
-mod claiming;
+pub mod claiming;
 mod erasing;
 mod forgetting;
 mod indexing;
 mod left_behind;
 mod migrating;
 mod owner;
-mod recounting;
+pub mod recounting;
 mod refolding;
 mod renewing;
 mod starting;
 mod sweeping;
-mod trimming;
+pub mod trimming;
 mod undeleting;
 
 pub use backfilling::Backfilling;

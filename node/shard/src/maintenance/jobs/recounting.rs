@@ -31,43 +31,40 @@ impl Job for Recounting {
     }
 
     async fn step(&mut self, (): (), _: &AgreedClock) -> Result<Next<()>, Wait> {
-        Ok(if self.0.recount_keys().await? { Next::At(()) } else { Next::End })
+        Ok(if recount_keys(&self.0).await? { Next::At(()) } else { Next::End })
     }
 }
 
-impl Shard {
-    /// True if [`Self::recount_keys`] has something to do.
-    pub fn needs_recount(&self) -> bool {
-        self.machine().window.segments.needs_recount()
-    }
+/// True if [`recount_keys`] has something to do.
+pub fn needs_recount(shard: &Shard) -> bool {
+    shard.machine().window.segments.needs_recount()
+}
 
-    /// Recounts one inherited segment. Returns false if none is left.
-    pub async fn recount_keys(&self) -> Result<bool, store::Error> {
-        let (recount, generation) = {
-            let mut machine = self.machine();
-            (machine.window.segments.begin_recount(), machine.head().generation)
-        };
-        let Some(recount) = recount else { return Ok(false) };
-        let (store, id) = (self.store.clone(), self.id);
-        let recount = self.blocking(move || read(&store, id, recount)).await?;
-        self.store.room().await?;
-        {
-            let mut machine = self.machine();
-            if machine.derived.is_closed {
-                return Ok(false);
-            }
-            // A split or a snapshot may have hidden keys from the read.
-            if machine.head().generation != generation {
-                return Ok(true);
-            }
-            let (head, rows) = (machine.head().clone(), machine.window.segments.changes_of(&recount));
-            let (entities, outcomes, expired, agenda) = (Vec::new(), Vec::new(), RowBounds::default(), Vec::new());
-            self.store.write_now(Changes { shard: id, head, entities, outcomes, expired, agenda, rows })?;
-            machine.window.segments.replace(recount);
+/// Recounts one inherited segment. Returns false if none is left.
+pub async fn recount_keys(shard: &Shard) -> Result<bool, store::Error> {
+    let (recount, generation) = {
+        let mut machine = shard.machine();
+        (machine.window.segments.begin_recount(), machine.head().generation)
+    };
+    let Some(recount) = recount else { return Ok(false) };
+    let recount = shard.read_store(move |store, id| read(store, id, recount)).await?;
+    shard.store.room().await?;
+    {
+        let mut machine = shard.machine();
+        if machine.derived.is_closed {
+            return Ok(false);
         }
-        self.state.residency.fit_filters();
-        Ok(true)
+        // A split or a snapshot may have hidden keys from the read.
+        if machine.head().generation != generation {
+            return Ok(true);
+        }
+        let (id, head, rows) = (shard.id, machine.head().clone(), machine.window.segments.changes_of(&recount));
+        let (entities, outcomes, expired, agenda) = (Vec::new(), Vec::new(), RowBounds::default(), Vec::new());
+        shard.store.write_now(Changes { shard: id, head, entities, outcomes, expired, agenda, rows })?;
+        machine.window.segments.replace(recount);
     }
+    shard.state.residency.fit_filters();
+    Ok(true)
 }
 
 /// Adds the segment's keys that the shard holds. Blocks.

@@ -6,12 +6,14 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use berth_node_storage::store::{self, Direction, Purpose, Span};
+use berth_node_storage::store::{self, Direction, Purpose, Span, Store};
 use berth_shared::key::EntityKey;
 
 use crate::Shard;
 use crate::executor::pause::Pause;
+use crate::maintenance::derived::backfill::{backfill_indexes, list_span};
 use crate::maintenance::driver::{AgreedClock, Job, Next, Pace, Room, Wait};
+use crate::maintenance::healing;
 use crate::state::derived::layout::IndexKeys;
 use crate::state::derived::maintained::Generation;
 use crate::state::refold::RENEWED_AT_ONCE;
@@ -71,18 +73,18 @@ impl Job for Refolding {
 
     async fn step(&mut self, after: String, _: &AgreedClock) -> Result<Next<String>, Wait> {
         let (shard, span) = (&self.shard, Span { kind: self.kind.clone(), prefix: String::new() });
-        let page = shard.list_span(span, after, RENEWED_AT_ONCE).await?;
+        let page = list_span(shard, span, after, RENEWED_AT_ONCE).await?;
 
         // Loading replaces the snapshots of other revisions.
         let mut unloaded = page.keys.clone();
         while !unloaded.is_empty() {
             let entities = shard.load_some(&mut unloaded).await?;
             if self.has_shape {
-                self.is_complete &= shard.verify(entities, self.generation, self.pause.as_ref()).await?;
+                self.is_complete &= healing::verify(shard, entities, self.generation, self.pause.as_ref()).await?;
             }
         }
         if self.has_shape {
-            self.is_complete &= shard.renew_rows(&self.kind, &page.keys).await?;
+            self.is_complete &= renew_rows(shard, &self.kind, &page.keys).await?;
         }
 
         if page.more_after.is_none() {
@@ -92,45 +94,43 @@ impl Job for Refolding {
     }
 }
 
-impl Shard {
-    /// Returns false if the shard's content or its definitions were replaced meanwhile.
-    async fn renew_rows(&self, kind: &str, keys: &[EntityKey]) -> Result<bool, store::Error> {
-        let _step = self.state.backfilling.lock().await;
-        let (generation, declared) = {
-            let machine = self.machine();
-            let indexes = machine.derived.kinds.get(kind).and_then(|status| status.indexes.as_ref());
-            (Generation::of(&machine), indexes.map(|indexes| indexes.declared.clone()))
-        };
-        let Some(declared) = declared.filter(|_| !keys.is_empty()) else { return Ok(true) };
+/// Returns false if the shard's content or its definitions were replaced meanwhile.
+async fn renew_rows(shard: &Shard, kind: &str, keys: &[EntityKey]) -> Result<bool, store::Error> {
+    let _step = shard.state.backfilling.lock().await;
+    let (generation, declared) = {
+        let machine = shard.machine();
+        let indexes = machine.derived.kinds.get(kind).and_then(|status| status.indexes.as_ref());
+        (Generation::of(&machine), indexes.map(|indexes| indexes.declared.clone()))
+    };
+    let Some(declared) = declared.filter(|_| !keys.is_empty()) else { return Ok(true) };
 
-        let before = self.hash_index_rows(keys).await?;
-        let mut is_written = false;
-        self.backfill_indexes(generation, declared, keys, |_| is_written = true).await?;
+    let before = hash_index_rows(shard, keys).await?;
+    let mut is_written = false;
+    backfill_indexes(shard, generation, declared, keys, |_| is_written = true).await?;
 
-        // No log entry has changed these rows, so live queries would not learn of it otherwise.
-        if self.hash_index_rows(keys).await? != before {
-            self.machine().derived.recent.forget(kind);
+    // No log entry has changed these rows, so live queries would not learn of it otherwise.
+    if hash_index_rows(shard, keys).await? != before {
+        shard.machine().derived.recent.forget(kind);
+    }
+    Ok(is_written)
+}
+
+/// Returns a hash of the index rows that the store has for these entities.
+async fn hash_index_rows(shard: &Shard, entities: &[EntityKey]) -> Result<u64, store::Error> {
+    let entities = entities.to_vec();
+    let read = move |store: &Store, id| {
+        let keys = IndexKeys::read(store, id, &entities)?;
+        let view = store.shard_view(id)?;
+
+        let mut hash = 0;
+        for key in keys.iter().flatten().flat_map(IndexKeys::iter) {
+            let end = [&key[..], &[0]].concat();
+            view.scan_derived(&key, &end, Direction::Ascending, &mut |key, row| {
+                hash = xxh3_64_with_seed(row, xxh3_64_with_seed(key, hash));
+                ControlFlow::Break(())
+            })?;
         }
-        Ok(is_written)
-    }
-
-    /// Returns a hash of the index rows that the store has for these entities.
-    async fn hash_index_rows(&self, entities: &[EntityKey]) -> Result<u64, store::Error> {
-        let (store, id, entities) = (self.store.clone(), self.id, entities.to_vec());
-        let read = move || {
-            let keys = IndexKeys::read(&store, id, &entities)?;
-            let view = store.shard_view(id)?;
-
-            let mut hash = 0;
-            for key in keys.iter().flatten().flat_map(IndexKeys::iter) {
-                let end = [&key[..], &[0]].concat();
-                view.scan_derived(&key, &end, Direction::Ascending, &mut |key, row| {
-                    hash = xxh3_64_with_seed(row, xxh3_64_with_seed(key, hash));
-                    ControlFlow::Break(())
-                })?;
-            }
-            Ok(hash)
-        };
-        self.blocking(read).await
-    }
+        Ok(hash)
+    };
+    shard.read_store(read).await
 }

@@ -11,11 +11,12 @@ use bytes::Bytes;
 
 use berth_node_entity::Retention;
 use berth_node_storage::record::is_tombstone;
-use berth_node_storage::store::{self, Purpose, Span, StoredEvent};
+use berth_node_storage::store::{self, Purpose, Span, Store, StoredEvent};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 
 use crate::maintenance::driver::{AgreedClock, Job, Next, Pace, Room, Wait};
+use crate::maintenance::unread::{note_unread, unread_field};
 use crate::state::derived::history::Commands;
 use crate::state::machine::Machine;
 use crate::{Shard, state::summary};
@@ -55,167 +56,170 @@ impl Job for Trimming {
         let Some(retention) = self.retention() else { return Ok(Next::End) };
         // Once this succeeds, the shard's own clock shows the agreed time.
         clock.now_micros()?;
-        Ok(self.shard.trim_histories(self.kind, retention, after).await?.into())
+        Ok(trim_histories(&self.shard, self.kind, retention, after).await?.into())
     }
 }
 
-impl Shard {
-    /// Trims the histories of some entities of `kind`, those after the id `after`. Returns the id after which to continue; `None`
-    /// at the end.
-    pub async fn trim_histories(
-        &self,
-        kind: &str,
-        retention: Retention,
-        after: String,
-    ) -> Result<Option<String>, store::Error> {
-        if self.definitions().is_in_feed(kind) && self.machine().derived.horizon_micros(kind).is_none() {
-            return Ok(None);
-        }
-        let (store, id, from) = (self.store.clone(), self.id, after.clone());
-        let span = Span { kind: kind.to_owned(), prefix: String::new() };
-        let list = move || {
-            store.check_room(Purpose::Removal)?;
-            let listed = store.list_all(&span, &[(id, from)], AT_ONCE)?;
-            Ok::<_, store::Error>((listed, store.check_room(Purpose::Growth).is_ok()))
-        };
-        let (listed, has_room) = self.blocking(list).await?;
-        let has_room = has_room && !self.lacks_room();
-        // Asked after the listing, because a shape is known by the time that its first event is. No later event is removed.
-        if has_room && !self.may_trim(&self.machine(), kind) {
-            return Ok(None);
-        }
-        let Some(page) = listed.into_iter().next() else { return Ok(None) };
+/// Trims the histories of some entities of `kind`, those after the id `after`. Returns the id after which to continue; `None`
+/// at the end.
+pub async fn trim_histories(
+    shard: &Shard,
+    kind: &str,
+    retention: Retention,
+    after: String,
+) -> Result<Option<String>, store::Error> {
+    if shard.definitions().is_in_feed(kind) && shard.machine().derived.horizon_micros(kind).is_none() {
+        return Ok(None);
+    }
+    let from = after.clone();
+    let span = Span { kind: kind.to_owned(), prefix: String::new() };
+    let list = move |store: &Store, id| {
+        store.check_room(Purpose::Removal)?;
+        let listed = store.list_all(&span, &[(id, from)], AT_ONCE)?;
+        Ok::<_, store::Error>((listed, store.check_room(Purpose::Growth).is_ok()))
+    };
+    let (listed, has_room) = shard.read_store(list).await?;
+    let has_room = has_room && !shard.lacks_room();
+    // Asked after the listing, because a shape is known by the time that its first event is. No later event is removed.
+    if has_room && !may_trim(shard, &shard.machine(), kind) {
+        return Ok(None);
+    }
+    let Some(page) = listed.into_iter().next() else { return Ok(None) };
 
-        // After a rollback, the pause has named the loss of the newer fields for a week.
-        let keeps_unread = has_room && !is_superseded(&self.machine(), kind);
-        let mut held = Vec::new();
-        for (entity, version) in page.entities {
-            let Some(key) = EntityKey::new(kind, &entity).ok().filter(|key| !self.has_lost(key)) else { continue };
-            let Some(last) = self.last_removed(&key, version, retention).await? else { continue };
+    // After a rollback, the pause has named the loss of the newer fields for a week.
+    let keeps_unread = has_room && !is_superseded(&shard.machine(), kind);
+    let mut held = Vec::new();
+    for (entity, version) in page.entities {
+        let Some(key) = EntityKey::new(kind, &entity).ok().filter(|key| !shard.has_lost(key)) else { continue };
+        let Some(last) = last_removed(shard, &key, version, retention).await? else { continue };
 
-            // A history that ends with a deletion keeps no value anyway.
-            if let Some(field) = self.unread_field(&key, last).await?
-                && self.event(&key, last).await?.is_some_and(|event| !is_tombstone(&event.event_type))
-            {
-                if keeps_unread {
-                    held.push((key, field));
-                    continue;
-                }
-                tracing::warn!(entity = key.as_str(), field, "retention removes a value that the kind does not read");
+        // A history that ends with a deletion keeps no value anyway.
+        if let Some(field) = unread_field(shard, &key, last).await?
+            && event_from(shard, &key, last).await?.is_some_and(|event| !is_tombstone(&event.event_type))
+        {
+            if keeps_unread {
+                held.push((key, field));
+                continue;
             }
-            while self.summarize(&key, last).await?.is_some_and(|reached| reached < last) {}
+            tracing::warn!(entity = key.as_str(), field, "retention removes a value that the kind does not read");
         }
-
-        self.note_unread(kind, (&after, page.more_after.as_deref()), held);
-        Ok(page.more_after)
+        while summarize(shard, &key, last).await?.is_some_and(|reached| reached < last) {}
     }
 
-    /// The last event that need not be kept, if there are enough of them.
-    async fn last_removed(
-        &self,
-        key: &EntityKey,
-        version: Version,
-        retention: Retention,
-    ) -> Result<Option<Version>, store::Error> {
-        let Some(first) = self.event(key, 1).await? else { return Ok(None) };
-        let before = |time: Duration| self.seams.clock.wall_micros().saturating_sub(time.as_micros() as u64);
-        let (last, events_min) = match retention {
-            Retention::Last(count) => (Some(version.saturating_sub(count)), (count / 4).max(EVENTS_MIN)),
-            Retention::For(time) if first.time_micros < before(time + time / 4) => {
-                (self.version_at(key, before(time)).await?, 1)
-            }
-            Retention::Forever | Retention::For(_) => return Ok(None),
-        };
-        let is_worthwhile = |last: &Version| last.saturating_sub(first.version) >= events_min;
-        let mut last = last.min(Some(version)).filter(is_worthwhile);
-        if last.is_some() && self.definitions().is_in_feed(key.kind()) {
-            last = last.min(self.version_at(key, before(self.definitions().feed_keep())).await?);
-        }
-        Ok(last.filter(is_worthwhile))
-    }
+    note_unread(shard, kind, (&after, page.more_after.as_deref()), held);
+    Ok(page.more_after)
+}
 
-    /// Replaces the events up to `last` by their state, or only the first of them if they have many feed rows. Returns the version
-    /// with which the history begins now; `None` if nothing was removed.
-    async fn summarize(&self, key: &EntityKey, mut last: Version) -> Result<Option<Version>, store::Error> {
-        // The feed rows are right only if the history was neither replaced nor erased after it was read.
-        let moment = |machine: &Machine| (machine.head().generation, machine.derived.erasures);
-        let (began, mut commands) = (moment(&self.machine()), None);
-        if self.definitions().is_in_feed(key.kind()) {
-            let (store, id, key) = (self.store.clone(), self.id, key.clone());
-            last = last.min(commands.insert(self.blocking(move || Commands::read(&store, id, &key, 0)).await?).last());
+/// The last event that need not be kept, if there are enough of them.
+async fn last_removed(
+    shard: &Shard,
+    key: &EntityKey,
+    version: Version,
+    retention: Retention,
+) -> Result<Option<Version>, store::Error> {
+    let Some(first) = event_from(shard, key, 1).await? else { return Ok(None) };
+    let before = |time: Duration| shard.seams.clock.wall_micros().saturating_sub(time.as_micros() as u64);
+    let (last, events_min) = match retention {
+        Retention::Last(count) => (Some(version.saturating_sub(count)), (count / 4).max(EVENTS_MIN)),
+        Retention::For(time) if first.time_micros < before(time + time / 4) => {
+            (shard.version_at(key, before(time)).await?, 1)
         }
-        // The entity is gone, because the replica was deleted or replaced meanwhile.
-        if last == 0 {
+        Retention::Forever | Retention::For(_) => return Ok(None),
+    };
+    let is_worthwhile = |last: &Version| last.saturating_sub(first.version) >= events_min;
+    let mut last = last.min(Some(version)).filter(is_worthwhile);
+    if last.is_some() && shard.definitions().is_in_feed(key.kind()) {
+        last = last.min(shard.version_at(key, before(shard.definitions().feed_keep())).await?);
+    }
+    Ok(last.filter(is_worthwhile))
+}
+
+/// Replaces the events up to `last` by their state, or only the first of them if they have many feed rows. Returns the version
+/// with which the history begins now; `None` if nothing was removed.
+async fn summarize(shard: &Shard, key: &EntityKey, mut last: Version) -> Result<Option<Version>, store::Error> {
+    // The feed rows are right only if the history was neither replaced nor erased after it was read.
+    let moment = |machine: &Machine| (machine.head().generation, machine.derived.erasures);
+    let (began, mut commands) = (moment(&shard.machine()), None);
+    if shard.definitions().is_in_feed(key.kind()) {
+        let key = key.clone();
+        last = last
+            .min(commands.insert(shard.read_store(move |store, id| Commands::read(store, id, &key, 0)).await?).last());
+    }
+    // The entity is gone, because the replica was deleted or replaced meanwhile.
+    if last == 0 {
+        return Ok(None);
+    }
+    let (Some(event), Some((state, state_version))) =
+        (event_from(shard, key, last).await?, stored_state_at(shard, key, last).await?)
+    else {
+        return Ok(None);
+    };
+    // After an erasure, the history begins later.
+    let Some(kind) = shard.registry().get(key.kind()).cloned().filter(|_| event.version == last) else {
+        return Ok(None);
+    };
+    // A summary takes the place of its events for good.
+    if let Err(error) = kind.check_stored(&state) {
+        tracing::warn!(kind = key.kind(), %error, "an entity keeps its old events, because its state does not survive JSON");
+        return Ok(None);
+    }
+    let Some(first) = event_from(shard, key, 1).await? else { return Ok(None) };
+    let beginning = summary::of(&first, &event, state, state_version);
+    shard.load(vec![key.clone()]).await?;
+    shard.store.room().await?;
+    let _turn = shard.state.deriving.lock().await;
+    let mut machine = shard.machine();
+    if machine.entities.head(key).is_none() || machine.derived.is_closed || machine.has_lost(key) {
+        return Ok(None);
+    }
+    // The summary may be of an entity that was forgotten meanwhile.
+    if moment(&machine) != began && machine.agenda.floors.contains_key(key.kind()) {
+        return Ok(None);
+    }
+    if let Some(commands) = &commands {
+        if moment(&machine) != began || machine.derived.horizon_micros(key.kind()).is_none() {
             return Ok(None);
         }
-        let (Some(event), Some((state, state_version))) =
-            (self.event(key, last).await?, self.stored_state_at(key, last).await?)
-        else {
-            return Ok(None);
-        };
-        // After an erasure, the history begins later.
-        let Some(kind) = self.registry().get(key.kind()).cloned().filter(|_| event.version == last) else {
-            return Ok(None);
-        };
-        // A summary takes the place of its events for good.
-        if let Err(error) = kind.check_stored(&state) {
-            tracing::warn!(kind = key.kind(), %error, "an entity keeps its old events, because its state does not survive JSON");
-            return Ok(None);
-        }
-        let Some(first) = self.event(key, 1).await? else { return Ok(None) };
-        let beginning = summary::of(&first, &event, state, state_version);
-        self.load(vec![key.clone()]).await?;
-        self.store.room().await?;
-        let _turn = self.state.deriving.lock().await;
-        let mut machine = self.machine();
-        if machine.entities.head(key).is_none() || machine.derived.is_closed || machine.has_lost(key) {
-            return Ok(None);
-        }
-        // The summary may be of an entity that was forgotten meanwhile.
-        if moment(&machine) != began && machine.agenda.floors.contains_key(key.kind()) {
-            return Ok(None);
-        }
-        if let Some(commands) = &commands {
-            if moment(&machine) != began || machine.derived.horizon_micros(key.kind()).is_none() {
-                return Ok(None);
-            }
-            machine.derived.trim(key, commands, &beginning);
-        }
-        let changes = machine.begin_history(key, beginning);
-        changes.map(|changes| self.store.write_now(changes).map(|()| last)).transpose()
+        machine.derived.trim(key, commands, &beginning);
     }
+    let changes = machine.begin_history(key, beginning);
+    changes.map(|changes| shard.store.write_now(changes).map(|()| last)).transpose()
+}
 
-    /// The state at a version, as a summary stores it, and its state version.
-    async fn stored_state_at(&self, key: &EntityKey, version: Version) -> Result<Option<(Bytes, u32)>, store::Error> {
-        let Some(kind) = self.registry().get(key.kind()).cloned() else { return Ok(None) };
-        // A summary is for good, so it rests on no snapshot.
-        let state = self.fold_all(key, version).await?;
-        Ok(state.and_then(|state| Some((kind.stored_json(&state).ok()?, kind.version_of(&state)))))
-    }
+/// The state at a version, as a summary stores it, and its state version.
+async fn stored_state_at(
+    shard: &Shard,
+    key: &EntityKey,
+    version: Version,
+) -> Result<Option<(Bytes, u32)>, store::Error> {
+    let Some(kind) = shard.registry().get(key.kind()).cloned() else { return Ok(None) };
+    // A summary is for good, so it rests on no snapshot.
+    let state = shard.fold_all(key, version).await?;
+    Ok(state.and_then(|state| Some((kind.stored_json(&state).ok()?, kind.version_of(&state)))))
+}
 
-    /// The kinds that keep their old events here for now, because an owner has run a newer shape of them.
-    pub fn kinds_with_paused_retention(&self) -> Vec<&'static str> {
-        let (registry, machine) = (self.registry(), self.machine());
-        let paused = registry.iter().filter(|kind| {
-            kind.retention() != Retention::Forever
-                && is_superseded(&machine, kind.name())
-                && !self.may_trim(&machine, kind.name())
-        });
-        paused.map(|kind| kind.name()).collect()
-    }
+/// The kinds that keep their old events here for now, because an owner has run a newer shape of them.
+pub fn kinds_with_paused_retention(shard: &Shard) -> Vec<&'static str> {
+    let (registry, machine) = (shard.registry(), shard.machine());
+    let paused = registry.iter().filter(|kind| {
+        kind.retention() != Retention::Forever
+            && is_superseded(&machine, kind.name())
+            && !may_trim(shard, &machine, kind.name())
+    });
+    paused.map(|kind| kind.name()).collect()
+}
 
-    /// False while the kind's events may have fields that this program would leave out of a summary.
-    fn may_trim(&self, machine: &Machine, kind: &str) -> bool {
-        let shape = machine.registry.get(kind).and_then(|kind| kind.shape());
-        let listed = shape.zip(machine.agenda.shapes.get(kind));
-        listed.is_none_or(|(shape, list)| list.allows_trimming(shape, self.seams.clock.wall_micros()))
-    }
+/// False while the kind's events may have fields that this program would leave out of a summary.
+fn may_trim(shard: &Shard, machine: &Machine, kind: &str) -> bool {
+    let shape = machine.registry.get(kind).and_then(|kind| kind.shape());
+    let listed = shape.zip(machine.agenda.shapes.get(kind));
+    listed.is_none_or(|(shape, list)| list.allows_trimming(shape, shard.seams.clock.wall_micros()))
+}
 
-    /// The first event from this version on.
-    async fn event(&self, key: &EntityKey, version: Version) -> Result<Option<StoredEvent>, store::Error> {
-        let page = self.events_within(key, version - 1, 1, 0).await?;
-        Ok(page.and_then(|page| page.events.into_iter().next()))
-    }
+/// The first event from this version on.
+async fn event_from(shard: &Shard, key: &EntityKey, version: Version) -> Result<Option<StoredEvent>, store::Error> {
+    let page = shard.events_within(key, version - 1, 1, 0).await?;
+    Ok(page.and_then(|page| page.events.into_iter().next()))
 }
 
 /// True if an owner has run a newer shape of the kind than this program has.

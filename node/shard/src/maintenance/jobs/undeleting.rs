@@ -17,7 +17,7 @@ use super::Owner;
 use crate::executor::agenda::internal::DELAYED_TIMER_MICROS;
 use crate::executor::family::revival::{Obstacle, Reviver};
 use crate::maintenance::driver::{AgreedClock, Job, Name, Next, Pace, Pass, Room, Stepped, Wait};
-use crate::maintenance::undeleting::descendants::Standing;
+use crate::maintenance::undeleting::descendants::{Standing, descendants_after, last_event, standing};
 use crate::state::agenda::{Rows, Undeletion, entity_of, read_due};
 
 /// Timers that are woken at once.
@@ -81,7 +81,7 @@ impl Job for Undeleting {
     async fn step(&mut self, progress: Progress, _: &AgreedClock) -> Result<Next<Progress>, Wait> {
         let (shard, undeletion) = (&self.owner.shard, &self.undeletion);
         let Undeletion { entity, version, principal, .. } = undeletion;
-        if shard.last_event(entity).await?.is_none_or(|last| last.version != *version) {
+        if last_event(shard, entity).await?.is_none_or(|last| last.version != *version) {
             return self.end().await;
         }
         if !shard.agenda_rows(vec![undeletion.deletion().row().key]).await?.is_empty() {
@@ -92,7 +92,7 @@ impl Job for Undeleting {
         }
 
         let reviver = Reviver::new(shard, undeletion);
-        let (keys, after) = shard.descendants_after(entity, progress.after).await?;
+        let (keys, after) = descendants_after(shard, entity, progress.after).await?;
         let revivals: Vec<_> = keys.iter().map(|key| self.revive(&reviver, key, undeletion)).collect();
         let has_skipped = join_all(revivals).await.contains(&Err(Obstacle::Passing)) || progress.has_skipped;
         if after.is_some() {
@@ -105,7 +105,7 @@ impl Job for Undeleting {
         match self.revive(&reviver, entity, undeletion).await {
             Ok(()) => {
                 // A removal may have come first.
-                let is_back = shard.standing(entity, undeletion.since_micros).await? == Standing::Exists;
+                let is_back = standing(shard, entity, undeletion.since_micros).await? == Standing::Exists;
                 tracing::info!(target: AUDIT, principal, entity = entity.as_str(), is_back, "undeletion ended");
                 self.end().await
             }
@@ -161,7 +161,7 @@ impl Undeleting {
     }
 
     async fn revive(&self, reviver: &Reviver<'_>, key: &EntityKey, undeletion: &Undeletion) -> Result<(), Obstacle> {
-        match self.owner.shard.standing(key, undeletion.since_micros).await.map_err(|_| Obstacle::Passing)? {
+        match standing(&self.owner.shard, key, undeletion.since_micros).await.map_err(|_| Obstacle::Passing)? {
             Standing::Exists => Ok(()),
             Standing::Stays(reason) => Err(Obstacle::Lasting(reason)),
             Standing::Taken { tombstone, .. } => {

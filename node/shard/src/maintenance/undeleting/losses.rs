@@ -8,6 +8,7 @@ use berth_shared::views::undeletion_view::{Affected, Loss};
 
 use super::event_after;
 use crate::Shard;
+use crate::maintenance::undeleting::descendants::last_event;
 use crate::state::dropped_results;
 use crate::state::summary::Undeleted;
 
@@ -26,8 +27,7 @@ pub(super) async fn of(
     let result = dropped_results::is_marked(&tombstone).then_some(Loss::CallResult);
     let value = if ended_micros.is_some() { lost_value(shard, key, &tombstone).await? } else { None };
     let is_deleted_again = ended_micros.is_some()
-        && shard
-            .last_event(key)
+        && last_event(shard, key)
             .await?
             .is_some_and(|last| last.version > tombstone.version && is_tombstone(&last.event_type));
 

@@ -17,6 +17,7 @@ use berth_shared::views::undeletion_view::{Ask, Descendants, Loss, NOT_YET, Reas
 
 use crate::Shard;
 use crate::executor::family::revival::{Obstacle, Reviver};
+use crate::maintenance::undeleting::descendants::last_event;
 use crate::state::agenda::Undeletion;
 use crate::table::Replica;
 use survey::Survey;
@@ -102,7 +103,7 @@ async fn answer_as_owner(
 
 /// The tombstone with this version, or else the entity's last event if that is one.
 async fn tombstone_of(shard: &Shard, key: &EntityKey, version: Option<Version>) -> Result<StoredEvent, Error> {
-    let last = shard.last_event(key).await?.ok_or_else(|| Error::NotFound(key.clone()))?;
+    let last = last_event(shard, key).await?.ok_or_else(|| Error::NotFound(key.clone()))?;
     if shard.registry().get(key.kind()).is_some_and(|kind| kind.is_replicated()) {
         return Err(refused(key, "its kind is replicated, and other regions would delete it again"));
     }
@@ -125,7 +126,7 @@ async fn tombstone_of(shard: &Shard, key: &EntityKey, version: Option<Version>) 
 async fn is_erased(shard: &Shard, key: &EntityKey, version: Option<Version>) -> Result<bool, store::Error> {
     Ok(match version {
         Some(version) => shard.last_erasure(key).await?.is_some_and(|erasure| erasure.version >= version),
-        None => shard.last_event(key).await?.is_some_and(|last| last.is_erasure()),
+        None => last_event(shard, key).await?.is_some_and(|last| last.is_erasure()),
     })
 }
 
@@ -154,7 +155,7 @@ async fn check(shard: &Shard, undeletion: &Undeletion, tombstone: &StoredEvent) 
 async fn check_ancestors(shard: &Shard, key: &EntityKey) -> Result<(), Error> {
     let ancestors: Vec<_> = key.ancestors().collect();
     for ancestor in ancestors.iter().rev() {
-        match shard.last_event(ancestor).await? {
+        match last_event(shard, ancestor).await? {
             Some(last) if !is_tombstone(&last.event_type) => {}
             Some(last) if !last.is_erasure() => {
                 return Err(refused(key, format!("its ancestor {ancestor} is deleted; undelete that one first")));

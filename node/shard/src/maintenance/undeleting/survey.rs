@@ -10,6 +10,7 @@ use super::descendants::Standing;
 use super::{Error, losses};
 use crate::Shard;
 use crate::executor::family::revival::{Obstacle, Reviver};
+use crate::maintenance::undeleting::descendants::{descendants_after, standing};
 use crate::state::agenda::Undeletion;
 
 /// A page begins no further read after this time, or with this many entities.
@@ -37,7 +38,7 @@ impl<'a> Survey<'a> {
         let mut affected = if after.is_none() { self.losses_of(&self.undeletion.entity).await? } else { Vec::new() };
 
         loop {
-            let (keys, next) = self.shard.descendants_after(&self.undeletion.entity, after).await?;
+            let (keys, next) = descendants_after(self.shard, &self.undeletion.entity, after).await?;
             for key in keys {
                 if let Some(reason) = self.reason_of(&key).await? {
                     page.staying.push(Staying { entity: key.as_str().to_owned(), reason });
@@ -88,7 +89,7 @@ impl<'a> Survey<'a> {
     }
 
     async fn own_reason(&self, key: &EntityKey, has_staying_parent: bool) -> Result<Option<Reason>, Error> {
-        let tombstone = match self.shard.standing(key, self.undeletion.since_micros).await? {
+        let tombstone = match standing(self.shard, key, self.undeletion.since_micros).await? {
             // Its tombstone does not tell whether it went with its parent, and it cannot return before that one anyway.
             Standing::Stays(Reason::DeletedEarlier) if has_staying_parent => return Ok(Some(Reason::ParentStays)),
             Standing::Stays(reason) => return Ok(Some(reason)),

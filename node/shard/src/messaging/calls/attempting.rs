@@ -69,7 +69,7 @@ impl<'a> Attempting<'a> {
             caller: entity_of(key)?,
             progress: Progress::new(is_new || has_mark || planted::is(Bug::ForgetAttempt)),
             is_marked: (is_new || has_mark).then_some(has_mark),
-            running: (is_new && !has_mark).then(|| shard.attempts().delay()),
+            running: (is_new && !has_mark).then(|| shard.attempts.delay()),
             pause: RETRY_PAUSE_MIN,
             attempts: 0,
             refusal: None,
@@ -146,7 +146,7 @@ impl<'a> Attempting<'a> {
 
     /// Removes the mark. Returns true if the request may be sent now.
     async fn begin(&mut self) -> bool {
-        let Some(running) = self.run.relay.shard.attempts().start(self.seams().clock.now()) else { return false };
+        let Some(running) = self.run.relay.shard.attempts.start(self.seams().clock.now()) else { return false };
         self.running = Some(running);
         self.set_mark(false).await;
         // Checked last, because everything before may take long.

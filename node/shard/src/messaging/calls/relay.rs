@@ -172,7 +172,7 @@ impl Run<'_> {
 
     pub(super) fn may_start(&self) -> bool {
         self.relay.endpoints.gate.get() == super::Passage::Open
-            && !self.relay.shard.attempts().is_paused(self.seams().clock.now())
+            && !self.relay.shard.attempts.is_paused(self.seams().clock.now())
             && self.group.holds_lease(self.term)
     }
 

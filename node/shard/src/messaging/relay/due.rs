@@ -1,27 +1,11 @@
 //! Runs the scheduler of all that is due, and counts the postponed messages.
 
-use berth_node_storage::store;
-
 use super::OutboxRelay;
-use crate::Shard;
 use crate::messaging::scheduler::Scheduler;
-use crate::state::agenda::{Rows, read_due};
+use crate::state::agenda::Rows;
 
 /// Rows that are counted under one lock of the machine.
 const COUNTED_ROWS_MAX: usize = 256;
-
-impl Shard {
-    /// Has the relay read the wall clock at once, because that was set.
-    pub fn wake_timers(&self) {
-        self.machine().agenda.new_due_micros = Some(0);
-        self.state.agenda_changed.notify_waiters();
-    }
-
-    /// The time of the earliest timer or postponed message.
-    pub async fn first_due_micros(&self) -> Result<Option<u64>, store::Error> {
-        Ok(self.agenda(Rows::due(), 1).await?.first().and_then(|(key, _)| read_due(key)))
-    }
-}
 
 impl OutboxRelay {
     /// Runs what is due.

@@ -307,6 +307,6 @@ impl<'a> Scheduler<'a> {
 fn cost(shard: &Shard, row: &Row, turn: Duration) -> Duration {
     let rows_max = if row.sort() == RowSort::Backlogged { BACKLOG_ROWS_MAX } else { DUE_ROWS_MAX };
     let by_size = turn.mul_f64(row.bytes as f64 / AGENDA_PAGE_BYTES_MAX as f64);
-    let by_time = shard.executor.costs.lock().estimate(&row.entity, row.sort() == RowSort::Timer);
+    let by_time = shard.costs.lock().estimate(&row.entity, row.sort() == RowSort::Timer);
     by_time.max(by_size).max(turn / rows_max)
 }

@@ -71,7 +71,7 @@ pub struct Definitions {
 /// The work on derived rows on one node, since its start.
 #[derive(Debug, Default)]
 pub struct Activity {
-    /// Notified when a replica has new work for [`Shard::backfill`](crate::Shard::backfill).
+    /// Notified when a replica has new work for the backfill.
     pub work: Notify,
     pub rows_written: AtomicU64,
     pub rows_removed: AtomicU64,

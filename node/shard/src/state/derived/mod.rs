@@ -30,6 +30,7 @@ pub mod fuzz;
 pub(crate) mod history;
 pub(crate) mod layout;
 pub(crate) mod maintained;
+mod progress;
 pub(crate) mod recent;
 mod relations;
 pub(crate) mod separation;

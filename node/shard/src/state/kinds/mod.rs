@@ -147,4 +147,9 @@ impl Shard {
         machine.registry = kinds.registry.clone();
         self.state.kinds.store(kinds);
     }
+
+    /// The kinds of the node's newest deployment. Taken after a read, their rules are not older than its data.
+    pub fn newest_registry(&self) -> Arc<Registry> {
+        self.state.program.newest().registry.clone()
+    }
 }

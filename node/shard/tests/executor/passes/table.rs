@@ -6,6 +6,8 @@ use std::time::Duration;
 use berth_node_entity::Registry;
 use berth_node_entity::script::Host;
 use berth_node_shard::maintenance::driver::Name;
+use berth_node_shard::maintenance::jobs::claiming::claim_marks;
+use berth_node_shard::maintenance::jobs::recounting::needs_recount;
 use berth_node_shard::maintenance::undeleting;
 use berth_node_shard::messaging::agenda::{self, Envelope, Rows};
 use berth_node_storage::record::MessageNumber;
@@ -139,11 +141,11 @@ async fn is_done_in(job: Name, stage: &Stage) -> bool {
 
     match job {
         Name::Backfilling => !shard.is_building(),
-        Name::Claiming => shard.claim_marks().iter().all(|(_, mark)| mark.after.is_none() && mark.unclaimed.is_empty()),
+        Name::Claiming => claim_marks(shard).iter().all(|(_, mark)| mark.after.is_none() && mark.unclaimed.is_empty()),
         Name::Erasing => count(Rows::erased()).await + count(Rows::parked(&[])).await == 0,
         Name::Forgetting => stored.is_empty(),
         Name::Migrating => shard.migrations().is_empty() && are_all_at(2),
-        Name::Recounting => !shard.needs_recount(),
+        Name::Recounting => !needs_recount(shard),
         Name::Refolding => {
             let mut snapshots = stored.iter().filter_map(|entity| entity.snapshot.as_ref());
             shard.outdated_kinds().is_empty() && snapshots.all(|snapshot| snapshot.state_version != 0)

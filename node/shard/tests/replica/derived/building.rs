@@ -1,6 +1,7 @@
 //! Rows are written with their events, backfilled, rebuilt, and sent in snapshots.
 
 use berth_node_entity::system::consumer::Consumer;
+use berth_node_shard::maintenance::derived::backfill::{backfill, needs_backfill};
 
 use super::Command::{Add, Delete, Erase};
 use super::*;
@@ -16,7 +17,7 @@ async fn without_definitions_there_is_no_row_and_no_work() {
     replica.restart(NOTHING).await;
     replica.run(&[("a", Add(1))]).await;
     assert_eq!(replica.rows(), []);
-    assert!(!replica.shard.needs_backfill() && !replica.shard.is_building());
+    assert!(!needs_backfill(&replica.shard) && !replica.shard.is_building());
 }
 
 #[tokio::test(start_paused = true)]
@@ -25,7 +26,7 @@ async fn rows_come_with_their_events_and_leave_the_content_hash_alone() {
     for batch in [&[("a", Add(2)), ("b", Add(5)), ("a", Add(1))][..], &[("b", Delete)], &[("b", Add(1))]] {
         replica.run(batch).await;
         plain.run(batch).await;
-        assert!(replica.check() && !replica.shard.needs_backfill());
+        assert!(replica.check() && !needs_backfill(&replica.shard));
     }
     let row = |time, id: &str, first, count| (time, id.to_owned(), first, count);
     let feed = [row(1, "a", 1, 2), row(2, "b", 1, 5), row(3, "a", 3, 1), row(4, "b", 6, 1), row(5, "b", 7, 1)];
@@ -55,7 +56,7 @@ async fn a_backfill_reports_its_progress_and_resumes_after_a_restart() {
             None => replica.view().feed_progress(KIND).unwrap(),
         };
         while progress(&replica) != (Progress::Building { entities_done: 32 }) {
-            assert!(replica.shard.is_building() && replica.shard.backfill(4).await.unwrap());
+            assert!(replica.shard.is_building() && backfill(&replica.shard, 4).await.unwrap());
         }
         replica.restart(declared).await;
         assert_eq!(progress(&replica), Progress::Building { entities_done: 32 });
@@ -72,10 +73,10 @@ async fn a_backfill_loses_to_a_change_at_any_point_of_its_step() {
             let mut replica = Replica::with_memory(NOTHING, 0).await;
             replica.run(&[("a", Add(1)), ("a", Add(1))]).await;
             replica.reopen(declared);
-            assert!(replica.shard.backfill(4).await.unwrap(), "the sweep");
+            assert!(backfill(&replica.shard, 4).await.unwrap(), "the sweep");
             let (shard, log) = (&replica.shard, &mut replica.log);
             let change = async { log.run(shard, &[("a", command)]).await };
-            let step = async { assert!(shard.backfill(4).await.unwrap()) };
+            let step = async { assert!(backfill(shard, 4).await.unwrap()) };
             if is_step_first {
                 interleave(step, reads, change).await;
             } else {
@@ -141,7 +142,7 @@ async fn adding_an_index_leaves_the_others_complete() {
     let mut replica = Replica::new(Declared { feed: &[KIND], ..INDEX }).await;
     replica.fill(20).await;
     replica.restart(Declared { feed: &[KIND], ..ALL }).await;
-    while replica.shard.backfill(4).await.unwrap() {
+    while backfill(&replica.shard, 4).await.unwrap() {
         replica.run(&[("c0010", Add(1))]).await;
         assert_eq!(
             replica.view().index_progress(replica.hashes()[0]).unwrap(),
@@ -227,7 +228,7 @@ async fn a_snapshot_brings_its_rows_or_they_are_rebuilt() {
         let mut receiver = Replica::new(declared).await;
         receiver.install(&sender, with_derived).await;
         assert_eq!((receiver.check(), receiver.shard.is_building()), (with_derived, !with_derived));
-        assert_eq!(receiver.shard.needs_backfill(), !declared.indexes.is_empty());
+        assert_eq!(needs_backfill(&receiver.shard), !declared.indexes.is_empty());
         receiver.run(&[("c0001", Add(4))]).await;
         receiver.finish_backfill().await;
         assert!(receiver.check());

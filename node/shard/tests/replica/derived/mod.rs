@@ -15,6 +15,7 @@ use berth_node_entity::Registry;
 use berth_node_shard::Shard;
 use berth_node_shard::derived::{Definitions, Progress, Settings, View};
 use berth_node_shard::kinds::Program;
+use berth_node_shard::maintenance::derived::backfill::backfill;
 use berth_node_shard::state::machine::Verdict;
 use berth_node_shard::state::residency::Residency;
 use berth_node_storage::disk::SimulatedDisk;
@@ -203,7 +204,7 @@ impl Replica {
     /// Returns the number of steps.
     async fn finish_backfill(&self) -> usize {
         for steps in 0..10_000 {
-            if !self.shard.backfill(4).await.unwrap() {
+            if !backfill(&self.shard, 4).await.unwrap() {
                 return steps;
             }
         }

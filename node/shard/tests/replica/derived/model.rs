@@ -3,6 +3,7 @@
 //!
 //! `BERTH_DERIVED_SEED=7 cargo test --workspace --test replica derived` replays one seed.
 
+use berth_node_shard::maintenance::derived::backfill::backfill;
 use berth_shared::seam::Random;
 use berth_shared::seam::random::SeededRandom;
 
@@ -23,7 +24,7 @@ async fn race(replica: &mut Replica, random: &SeededRandom) {
     let batch: Vec<_> = (0..pick(random, &[1, 2, 4])).map(|_| (pick(random, &IDS), pick(random, &commands))).collect();
     let (entities, reads) = (pick(random, &[1, 3, 9]), pick(random, &[0, 1, 2, 3]));
     let change = replica.log.run(&replica.shard, &batch);
-    let step = async { _ = replica.shard.backfill(entities).await.unwrap() };
+    let step = async { _ = backfill(&replica.shard, entities).await.unwrap() };
     match pick(random, &[true, true, false]) {
         true => interleave(step, reads, change).await,
         false => interleave(change, reads, step).await,

@@ -1,6 +1,8 @@
 //! Rows go with erasure, with retention, and with their definition.
 
 use berth_node_entity::Retention;
+use berth_node_shard::maintenance::derived::backfill::backfill;
+use berth_node_shard::maintenance::jobs::trimming::trim_histories;
 
 use super::Command::{Add, Delete, Erase};
 use super::*;
@@ -10,7 +12,7 @@ fn rows_naming(replica: &Replica, id: &str) -> usize {
 }
 
 async fn trim(replica: &Replica, kept: u64) {
-    assert_eq!(replica.shard.trim_histories(KIND, Retention::Last(kept), String::new()).await.unwrap(), None);
+    assert_eq!(trim_histories(&replica.shard, KIND, Retention::Last(kept), String::new()).await.unwrap(), None);
 }
 
 fn horizon(replica: &Replica) -> u64 {
@@ -48,7 +50,7 @@ async fn a_long_erased_history_is_hidden_at_once_and_removed_later() {
     replica.run(&vec![("long", Add(1)); 6500]).await;
     replica.run(&[("other", Add(1)), ("long", Erase), ("long", Add(1))]).await;
     assert!(replica.check() && rows_naming(&replica, "long") > 2000);
-    assert!(replica.shard.backfill(4).await.unwrap());
+    assert!(backfill(&replica.shard, 4).await.unwrap());
     replica.restart(FEED).await;
     assert!(replica.check());
     replica.finish_backfill().await;
@@ -91,7 +93,7 @@ async fn trimming_loses_to_an_erasure_at_any_point() {
         replica.run(&[("a", Add(1)); 30]).await;
         replica.restart(FEED).await;
         let (shard, log) = (&replica.shard, &mut replica.log);
-        let trim = async { drop(shard.trim_histories(KIND, Retention::Last(4), String::new()).await.unwrap()) };
+        let trim = async { drop(trim_histories(shard, KIND, Retention::Last(4), String::new()).await.unwrap()) };
         interleave(trim, reads, log.run(shard, &[("a", Erase)])).await;
         assert_eq!(replica.feed(), [(31, "a".to_owned(), 31, 1)], "after {reads} reads");
         assert!(replica.check());
@@ -104,7 +106,7 @@ async fn trimming_survives_the_deletion_of_its_replica_at_any_point() {
         let mut replica = Replica::new(FEED).await;
         replica.run(&[("a", Add(1)); 30]).await;
         let (shard, store) = (&replica.shard, &replica.store);
-        let trim = async { drop(shard.trim_histories(KIND, Retention::Last(4), String::new()).await) };
+        let trim = async { drop(trim_histories(shard, KIND, Retention::Last(4), String::new()).await) };
         let delete = async {
             shard.close_derived();
             store.delete(SHARD).await.unwrap();
@@ -174,7 +176,7 @@ async fn rows_of_undeclared_definitions_are_removed_in_small_steps() {
     assert_eq!(replica.rows().len(), 2 * 600 + 2);
     assert!(replica.check());
     replica.restart(NOTHING).await;
-    assert!(replica.shard.backfill(4).await.unwrap());
+    assert!(backfill(&replica.shard, 4).await.unwrap());
     replica.restart(NOTHING).await;
     replica.finish_backfill().await;
     assert_eq!(replica.rows(), []);
@@ -185,7 +187,7 @@ async fn a_closed_replica_writes_no_rows() {
     let mut replica = Replica::new(NOTHING).await;
     replica.fill(1).await;
     replica.reopen(FEED);
-    let step = async { assert!(replica.shard.backfill(4).await.unwrap()) };
+    let step = async { assert!(backfill(&replica.shard, 4).await.unwrap()) };
     interleave(step, 1, async { replica.shard.close_derived() }).await;
     assert_eq!(replica.rows(), []);
 }

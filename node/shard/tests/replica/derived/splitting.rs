@@ -1,6 +1,8 @@
 //! The feed and the indexes through a split. The halves share their rows, and neither may touch the other's.
 
 use berth_node_entity::Retention;
+use berth_node_shard::maintenance::derived::backfill::backfill;
+use berth_node_shard::maintenance::jobs::trimming::trim_histories;
 use berth_node_storage::record::Split;
 use berth_node_storage::store::Membership;
 use berth_shared::part::Part;
@@ -81,7 +83,7 @@ async fn a_build_that_is_under_way_ends_in_both_halves() {
         let mut lower = Replica::of_both_halves(NOTHING).await;
         lower.reopen(ALL);
         for _ in 0..steps {
-            assert!(lower.shard.backfill(2).await.unwrap());
+            assert!(backfill(&lower.shard, 2).await.unwrap());
         }
         let upper = lower.split().await;
         // With no step before the split, the upper half sweeps after the lower one has built its rows.
@@ -119,7 +121,7 @@ async fn a_backfill_step_from_before_the_split_writes_nothing() {
         for reads in 0..4 {
             let mut lower = Replica::of_both_halves(NOTHING).await;
             lower.reopen(declared);
-            assert!(lower.shard.backfill(9).await.unwrap(), "the sweep");
+            assert!(backfill(&lower.shard, 9).await.unwrap(), "the sweep");
             let (shard, log, mut changed) = (&lower.shard, &mut lower.log, None);
             let split_and_change = async {
                 let upper = apply_split(shard, log).await;
@@ -127,7 +129,7 @@ async fn a_backfill_step_from_before_the_split_writes_nothing() {
                 log.run(&upper, &[(&ids(1, 1)[0], command)]).await;
                 changed = Some((upper, log));
             };
-            interleave(async { assert!(shard.backfill(9).await.unwrap()) }, reads, split_and_change).await;
+            interleave(async { assert!(backfill(shard, 9).await.unwrap()) }, reads, split_and_change).await;
             let (upper, log) = changed.unwrap();
             let upper = lower.with_upper(upper, log);
             lower.finish_backfill().await;
@@ -145,7 +147,7 @@ async fn trimming_that_spans_the_split_spares_the_other_half() {
         lower.run(&[(id.as_str(), Add(1)); 30]).await;
         lower.restart(FEED).await;
         let (shard, log, mut upper) = (&lower.shard, &mut lower.log, None);
-        let trim = async { drop(shard.trim_histories(KIND, Retention::Last(4), String::new()).await.unwrap()) };
+        let trim = async { drop(trim_histories(shard, KIND, Retention::Last(4), String::new()).await.unwrap()) };
         interleave(trim, reads, async { upper = Some(apply_split(shard, log).await) }).await;
         let upper = lower.with_upper(upper.unwrap(), lower.log.clone());
         assert!(check_both(&lower, &upper).await, "after {reads} reads");
@@ -197,7 +199,7 @@ async fn halves_end_up_reading_only_their_rows() {
 
         lower.shard.definitions().separate_halves();
         for _ in 0..steps {
-            assert!(lower.shard.backfill(1).await.unwrap() || steps == 3);
+            assert!(backfill(&lower.shard, 1).await.unwrap() || steps == 3);
             assert!(check_both(&lower, &upper).await);
         }
         lower.run(&[(&ids(0, 2)[1], Add(1))]).await;
