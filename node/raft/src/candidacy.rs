@@ -11,7 +11,7 @@ use berth_shared::ids::{NodeId, ShardId};
 use berth_shared::regions::Regions;
 use berth_shared::seam::BootInstant;
 
-use super::Gate;
+use super::PeerGate;
 
 #[derive(Debug, Default)]
 pub(super) struct Candidacy {
@@ -22,7 +22,7 @@ pub(super) struct Candidacy {
     pub(super) successors: RwLock<BTreeMap<ShardId, NodeId>>,
     /// Shards that this node leaves to others, because they are better off.
     pub(super) aside: RwLock<BTreeSet<ShardId>>,
-    pub(super) gate: Arc<Gate>,
+    pub(super) gate: Arc<PeerGate>,
 }
 
 impl Candidacy {

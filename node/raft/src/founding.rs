@@ -9,7 +9,7 @@
 //! | a group is founded a second time | [`Journal::knows`], which outlives deletion | `journal/tests/deleting.rs` |
 //! | members return after a recovery without them | incarnations ([`crate::recovery`]) | `tests/whole/replication/recovering.rs` |
 //! | a journal is damaged or lost | new ids for all replicas ([`journal::begin_anew`]) | `tests/whole/safety/damage.rs` |
-//! | a data directory is restored from an old copy | the marks of its peers ([`super::Gate`]), or else the owner ([`super::losses`]) | `tests/whole/safety/older_copies.rs` |
+//! | a data directory is restored from an old copy | the marks of its peers ([`super::PeerGate`]), or else the owner ([`super::losses`]) | `tests/whole/safety/older_copies.rs` |
 //!
 //! In the last case, the owner sends again what the copy lacks, and replaces replicas whose ids are outdated. Until then a
 //! majority may rest on a copy that is newer than every mark. After the loss of a node's disk, start with an empty one, and never with an old copy.

@@ -12,7 +12,7 @@ use berth_shared::ids::{NodeId, ShardId};
 
 /// Open for all messages by default.
 #[derive(Debug, Default)]
-pub struct Gate(RwLock<State>);
+pub struct PeerGate(RwLock<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -22,7 +22,7 @@ struct State {
     confirmed: Option<BTreeSet<ShardId>>,
 }
 
-impl Gate {
+impl PeerGate {
     /// Stops the messages of each peer until [`Self::admit`] is called for it.
     pub fn require_admission(&self) {
         self.0.write().admitted.get_or_insert_default();

@@ -383,6 +383,8 @@ impl<R: Runtime> Group for RaftGroup<R> {
                     drop(done);
                 }
             }));
+
+            // The library appends the batch only while this node leads in the term in which it was decided (rule W1).
             let leader = LeaderId { term, voted_for: self.replica.0 }.to_committed();
             let written = self.raft.write(Proposal(batch)).with_leader(leader).responder(callback).await;
             if let Err(error) = written {

@@ -30,7 +30,7 @@ use super::group::{Paced, RaftGroup, Start, Started};
 use super::inbox::{self, Arrived};
 use super::intake::Intake;
 use super::message::Answer;
-use super::{Error, Founder, Gate, HEARTBEAT, Halves, NewHalf, Runtime, SystemRuntime, snapshot};
+use super::{Error, Founder, HEARTBEAT, Halves, NewHalf, PeerGate, Runtime, SystemRuntime, snapshot};
 
 /// Interval at which the groups are driven. Heartbeats and elections are late by this much at most.
 const PULSE: Duration = Duration::from_millis(25);
@@ -134,7 +134,7 @@ impl Groups {
     }
 
     /// Decides which messages the groups may send and accept.
-    pub fn gate(&self) -> Arc<Gate> {
+    pub fn gate(&self) -> Arc<PeerGate> {
         self.shared.candidacy.gate.clone()
     }
 

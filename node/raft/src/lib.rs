@@ -65,7 +65,7 @@ use berth_shared::round_trip::{ELECTION_TIMEOUT, TimeLimit};
 
 pub use founder::Founder;
 pub use founding::check_journal;
-pub use gate::Gate;
+pub use gate::PeerGate;
 pub use groups::Groups;
 pub use halves::{Halves, NewHalf};
 pub use intake::{Allowance, Intake};

@@ -103,6 +103,7 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for ShardMachine<R> {
                 tokio::task::yield_now().await;
             }
             direct::before_long_work().await;
+
             let (entry, responder) = item?;
             let log_id = from_raft(&entry.log_id);
             let payload = match entry.payload {
@@ -110,6 +111,7 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for ShardMachine<R> {
                 EntryPayload::Blank => self.log.payload_of(log_id).await?,
                 other => other,
             };
+
             let applied = match payload {
                 EntryPayload::Normal(Proposal(batch)) => Some(self.founder.apply(&self.shard, log_id, &batch).await?),
                 EntryPayload::Blank => {
@@ -124,7 +126,10 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for ShardMachine<R> {
                     None
                 }
             };
+
             self.note_first_entry();
+
+            // Only the proposing node has a responder. Through it, the executor's batch is answered.
             if let Some(responder) = responder {
                 responder.send(applied);
             }
@@ -155,6 +160,7 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for ShardMachine<R> {
         if self.shard.machine().head().applied.is_none() {
             return Ok(None);
         }
+
         let snapshot = current::<R>(&self.shard)?;
         let is_early = self.is_as_created && planted::is(Bug::StartHalfBeforeCheckpoint);
         if self.is_starting.load(Ordering::Acquire) && !planted::is(Bug::PurgeBeforeCheckpoint) && !is_early {

@@ -39,7 +39,7 @@ use super::needed::Needed;
 use super::snapshot::Delivery;
 use super::staleness::BoundSource;
 use super::voter_logs::VoterLogs;
-use super::{Gate, Member, RaftLogId, Runtime, SnapshotHandle, Types, VOTE_TIMEOUT, from_raft, lease, to_raft};
+use super::{Member, PeerGate, RaftLogId, Runtime, SnapshotHandle, Types, VOTE_TIMEOUT, from_raft, lease, to_raft};
 
 /// Appends of one group in flight to one member. They cover the batches decided within one round trip, so that a distant
 /// follower does not hold up the leader.
@@ -73,7 +73,7 @@ pub(super) struct Network<R: Runtime> {
     pub(super) needed: Needed,
     pub(super) log: ShardLog<R>,
     pub(super) bound_source: BoundSource<R>,
-    pub(super) gate: Arc<Gate>,
+    pub(super) gate: Arc<PeerGate>,
     /// Cancelled once the group has stopped.
     pub(super) ended: CancellationToken,
     pub(super) runtime: PhantomData<R>,

@@ -28,10 +28,12 @@ impl<R: Runtime> RaftGroup<R> {
     }
 
     async fn offer(&self, term: Term, to: NodeId, member: ReplicaId) -> bool {
+        // The lease goes first (rule R3), because the successor is elected without waiting for it to run out.
         self.leadership.revoke(term);
         if self.raft.trigger().transfer_leader(member.0).await.is_err() {
             return false;
         }
+
         let mut metrics = self.raft.metrics();
         let succeeded = async {
             loop {
@@ -44,6 +46,7 @@ impl<R: Runtime> RaftGroup<R> {
                 }
             }
         };
+
         // A replica whose process has died will not take it. If it has taken it before, ending the wait does no harm.
         let lost = self.lost(to);
         let decided = async {
@@ -56,6 +59,7 @@ impl<R: Runtime> RaftGroup<R> {
         if let Some(succeeded) = self.seams.spawner.timeout(self.seams.time(TRANSFER_MAX), decided).await.flatten() {
             return succeeded;
         }
+
         self.take_back(term, member).await;
         false
     }
@@ -83,6 +87,7 @@ impl<R: Runtime> RaftGroup<R> {
                 return;
             }
         }
+
         for _ in 0..STANDING_MAX {
             if self.vote() != theirs {
                 return;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use berth_node_entity::Registry;
 use berth_node_entity::erased::{Kind, State};
 use berth_node_entity::script::ScriptKind;
-use berth_node_shard::executor::scripts::migration_step::{Step, replayable};
+use berth_node_shard::executor::migration_step::{Step, replayable};
 use berth_node_storage::store::{EventsPage, StoredEvent};
 use berth_shared::ids::Version;
 use berth_shared::schema::{Schema, TextType};

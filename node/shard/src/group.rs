@@ -11,8 +11,10 @@ use tokio::sync::watch;
 
 use berth_node_storage::record::Batch;
 use berth_shared::ids::{LogId, LogIndex, NodeId, ReplicaId, ShardId, Term};
+use berth_shared::part::Part;
 use berth_shared::seam::BootInstant;
 
+use crate::Shard;
 use crate::state::machine::Applied;
 
 /// The result of a proposal. If the callback is dropped uncalled, the result is unknown: the batch may still be applied.
@@ -222,4 +224,22 @@ pub trait Group: Send + Sync + fmt::Debug {
 
     /// Ends this replica's part in the group.
     fn stop(&self) -> BoxFuture<'_, ()>;
+}
+
+/// Runs `work` while this node owns the shard, and begins it anew with each term and after each split. `work` is also called
+/// without a term, but its future is not polled then. Returns when the group ends.
+pub(crate) async fn while_owning<F: Future>(group: &dyn Group, shard: &Shard, work: impl Fn(Option<Term>, Part) -> F) {
+    let (mut leading, mut parts) = (group.leading(), shard.watch_part());
+    loop {
+        let term = *leading.borrow_and_update();
+        let part = *parts.borrow_and_update();
+        let work = work(term, part);
+
+        tokio::select! {
+            biased;
+            changed = leading.changed() => if changed.is_err() { return },
+            changed = parts.changed() => if changed.is_err() { return },
+            _ = work, if term.is_some() => {}
+        }
+    }
 }

@@ -14,7 +14,7 @@ use crate::archive::writer::{Record, Register, Standing};
 use crate::cluster::membership::ArchiveGossip;
 use crate::cluster::system::{self, Timelines};
 use crate::links::Links;
-use crate::shard::messaging::calls::{Gate, Passage};
+use crate::shard::messaging::calls::{CallGate, Passage};
 use crate::shard::table::ShardTable;
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
@@ -58,7 +58,7 @@ impl Register for SystemRegister {
 pub(crate) async fn share(
     links: Links,
     standing: Arc<Standing>,
-    gate: Gate,
+    gate: CallGate,
     archive_facts: Arc<Mutex<ArchiveGossip>>,
     facts_changed: Arc<Notify>,
     seams: Seams,

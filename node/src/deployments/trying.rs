@@ -16,7 +16,7 @@ use crate::entity::script::{Host, Pace};
 use crate::entity::{Registry, Timestamp};
 use crate::rehearse::judge::{self, Case, Folded, Harm, Outline};
 use crate::shard::Shard;
-use crate::shard::executor::scripts::migration_step::{SLICE_BYTES, SLICE_EVENTS};
+use crate::shard::executor::migration_step::{SLICE_BYTES, SLICE_EVENTS};
 use crate::store;
 
 /// The entities that a node looks at for a question that does not need all of them.

@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 use crate::cluster::identity::Identity;
 use crate::disk::Disk;
 use crate::journal::Journal;
-use crate::raft::Gate;
+use crate::raft::PeerGate;
 use crate::transport::poll::Mark;
 use crate::transport::wire::JournalProgress;
 
@@ -91,7 +91,7 @@ pub(crate) struct OwnJournal {
     start: u64,
     /// True if a repair has replaced the journal. Its replicas then have new ids, which have promised nothing.
     is_replaced: bool,
-    gate: Arc<Gate>,
+    gate: Arc<PeerGate>,
     generations: Mutex<Generations>,
     /// Notified when a mark has exceeded the journal.
     pub(crate) has_gone_back: Notify,
@@ -116,7 +116,13 @@ pub(crate) struct Doubt {
 
 impl OwnJournal {
     /// Closes the gate as far as the `identity` requires, so it must be called before any replica is opened.
-    pub(crate) fn new(journal: Journal, start: u64, is_replaced: bool, identity: &Identity, gate: Arc<Gate>) -> Self {
+    pub(crate) fn new(
+        journal: Journal,
+        start: u64,
+        is_replaced: bool,
+        identity: &Identity,
+        gate: Arc<PeerGate>,
+    ) -> Self {
         // A directory that has never had a replica has nothing to forget.
         if identity.hosted {
             gate.require_admission();

@@ -50,6 +50,7 @@ pub(crate) async fn until_spared(standing: &Standing, seams: &Seams) -> Then {
         if !must_wait(standing) {
             return Then::Stop;
         }
+
         if !std::mem::replace(&mut has_said, true) {
             standing.notices.of_delayed_stop();
             tracing::warn!(
@@ -86,10 +87,14 @@ fn must_wait(standing: &Standing) -> bool {
 /// Announces the stop, and returns when no shard is left that another node could take.
 pub(crate) async fn give_up_ownership(standing: &Standing, seams: &Seams) {
     let node = standing.links.node;
+
+    // The reconciler learns of the stop from the node's facts, and makes the hand-offs. This function only waits for
+    // them.
     standing.stops.store(true, Ordering::Relaxed);
     standing.facts_changed.notify_one();
     standing.notices.of_stop();
     tracing::info!(%node, shards = standing.owners.owned().len(), "handing over the node's shards before it stops");
+
     let began = seams.clock.now();
     // Owners of earlier releases do not know of the stop and give shards back, so each shard is waited for only once.
     let (mut owned, mut handed) = (BTreeSet::new(), BTreeMap::new());
@@ -100,6 +105,7 @@ pub(crate) async fn give_up_ownership(standing: &Standing, seams: &Seams) {
         let before: BTreeSet<ShardId> =
             std::mem::replace(&mut owned, groups.iter().map(|hosted| hosted.shard.id()).collect());
         handed.extend(before.difference(&owned).map(|shard| (*shard, passed)));
+
         let has_taker = |hosted: &Replica| hosted.group.status().voters.iter().any(|voter| staying.contains(voter));
         // Ownership ends with the offer. The successor still needs this node's vote, and gateways its redirects.
         let is_on_offer = |hosted: &Arc<Replica>| {
@@ -108,6 +114,7 @@ pub(crate) async fn give_up_ownership(standing: &Standing, seams: &Seams) {
         };
         let kept = groups.iter().filter(|hosted| !handed.contains_key(&hosted.shard.id()) && has_taker(hosted));
         let left = kept.count() + standing.links.hosted().filter(is_on_offer).count();
+
         if left == 0 && (passed >= seams.time(HEARD_AFTER) || staying.is_empty()) {
             return tracing::info!(%node, shards = handed.len(), "shards handed over");
         }
@@ -124,6 +131,7 @@ fn holds_a_quorum(standing: &Standing) -> bool {
     let present = others(standing, |member| member.suspected.is_none() || links.peers.is_connected(member.node));
     // A shard with two voters is worth the wait only if it is about to get a third.
     let is_refilled = links.plans.newest().is_some_and(|plan| plan.replicas > 2) && enough_stay(standing);
+
     links.hosted().any(|hosted| {
         let voters = hosted.group.status().voters;
         let has_quorum = voters.iter().filter(|voter| present.contains(voter)).count() >= voters.len() / 2;

@@ -22,7 +22,7 @@ use crate::health::poll::Poll;
 use crate::journal::Journal;
 use crate::lifecycle::readiness;
 use crate::lifecycle::standing::Standing;
-use crate::raft::Gate;
+use crate::raft::PeerGate;
 use crate::recovery::survey::UnsplitHolding;
 use crate::replicas::Replicas;
 use crate::shard::table::{Replica, ShardTable};
@@ -144,7 +144,7 @@ impl Confirming {
 pub(crate) fn positions(
     table: &ShardTable,
     journal: &Journal,
-    gate: &Gate,
+    gate: &PeerGate,
     shards: &[ShardId],
 ) -> Vec<(ShardId, Position)> {
     let position = |hosted: Arc<Replica>| {
@@ -164,7 +164,7 @@ pub(crate) fn positions(
 }
 
 /// The node's finding while replicas wait.
-pub(crate) fn finding(table: &ShardTable, gate: &Gate, advice: &Advice) -> Option<Finding> {
+pub(crate) fn finding(table: &ShardTable, gate: &PeerGate, advice: &Advice) -> Option<Finding> {
     let shards = held(table, gate);
     let wait = (!shards.is_empty()).then(|| {
         format!(
@@ -178,7 +178,7 @@ pub(crate) fn finding(table: &ShardTable, gate: &Gate, advice: &Advice) -> Optio
     Some(Code::OlderCopyWaits.finding(text).with_shards(shards.iter().map(|shard| shard.0).collect()))
 }
 
-fn held(table: &ShardTable, gate: &Gate) -> Vec<ShardId> {
+fn held(table: &ShardTable, gate: &PeerGate) -> Vec<ShardId> {
     let hosted = table.all().into_iter().chain(table.system());
     hosted.map(|hosted| hosted.shard.id()).filter(|shard| gate.holds(*shard)).collect()
 }

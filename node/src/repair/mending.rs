@@ -21,7 +21,7 @@ use crate::health::disk_faults::{DiskFaults, Fault};
 use crate::health::gather::Gatherer;
 use crate::kept;
 use crate::links::Links;
-use crate::raft::Gate;
+use crate::raft::PeerGate;
 use crate::recovery::survey::{ShardName, UnsplitHolding};
 use crate::replicas::Replicas;
 use crate::shard::SYSTEM_SHARD;
@@ -38,7 +38,7 @@ const NAMED_MAX: usize = 16;
 pub(crate) struct Mending {
     pub(crate) links: Links,
     pub(crate) replicas: Arc<Replicas>,
-    pub(crate) gate: Arc<Gate>,
+    pub(crate) gate: Arc<PeerGate>,
     pub(crate) gatherer: Gatherer,
     pub(crate) faults: Arc<DiskFaults>,
     pub(crate) history: History,

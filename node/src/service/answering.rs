@@ -9,9 +9,10 @@ use berth_shared::protocol::peer::{self, Reply};
 use berth_shared::seam::{BootInstant, Clock};
 
 use super::owners::Owners;
-use super::{refuse, send};
+use super::{refuse_store, send};
 use crate::entity::script::shown_slice;
 use crate::record::metadata;
+use crate::shard::executor::command::refusal;
 use crate::shard::reads::polling::Polled;
 use crate::shard::reads::reader::{EntityState, Error, Reader};
 use crate::shard::table::Replica;
@@ -86,10 +87,7 @@ impl Answering {
             Error::Deleted => Code::Deleted,
             Error::PastHidden => Code::Forbidden,
             Error::Unreadable | Error::NoView | Error::ExpiryFailed => Code::Internal,
-            Error::Store(error) => {
-                tracing::error!(%error, "cannot read the store");
-                return refuse(reply, Code::Unavailable, "the node cannot read its store");
-            }
+            Error::Store(error) => return refuse_store(error, reply),
         };
         // A client that has seen an entity's absence must not find its former content in a later read. `seen` may cover more
         // than was read, which only makes later reads newer.
@@ -97,10 +95,7 @@ impl Answering {
         let is_sight = matches!(error, Error::NotFound | Error::Deleted | Error::MigrationFailed(_));
         let seen = is_sight.then(|| self.reader.shard.seen());
         let reason = matches!(error, Error::MigrationFailed(_)).then_some(NEEDS_REPAIR);
-        let (detail, current_version, replayed) = (error.to_string(), None, false);
-        let refusal =
-            Refusal { code, detail: &detail, reason, current_version, replayed, seen, violations: Vec::new() };
-        self.send(reply, &Response::Refused(refusal));
+        self.send(reply, &Response::Refused(Refusal { reason, seen, ..refusal(code, &error.to_string()) }));
     }
 
     pub(super) fn send(self, reply: Reply, response: &Response<'_>) {

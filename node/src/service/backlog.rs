@@ -14,7 +14,7 @@ pub struct Backlog {
 
 /// Memory reserved for one command, released on drop.
 #[derive(Debug)]
-pub struct Room {
+pub struct ReservedMemory {
     backlog: Backlog,
     bytes: usize,
 }
@@ -33,17 +33,17 @@ impl Backlog {
     }
 
     /// Reserves memory for a command with these arguments; `None` if the limit would be exceeded.
-    pub fn enter(&self, body: &[u8]) -> Option<Room> {
+    pub fn enter(&self, body: &[u8]) -> Option<ReservedMemory> {
         // With just over half of the limit, any valid command can run, but never two of the largest at once.
         let bytes = (COMMAND_BYTES + parsed_bytes_max(body)).min(self.bytes_max / 2 + 1);
         // Created before the check, so that dropping it releases what does not fit.
-        let room = Room { backlog: self.clone(), bytes };
+        let reserved = ReservedMemory { backlog: self.clone(), bytes };
         let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        (before + bytes <= self.bytes_max).then_some(room)
+        (before + bytes <= self.bytes_max).then_some(reserved)
     }
 }
 
-impl Drop for Room {
+impl Drop for ReservedMemory {
     fn drop(&mut self) {
         self.backlog.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }

@@ -8,7 +8,7 @@ use berth_shared::entity_permits::EntityPermit;
 use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::protocol::message::{self, CREATION_NOT_YET, Execute, Precondition, Response, Write};
+use berth_shared::protocol::message::{CREATION_NOT_YET, Execute, Precondition, Response, Write};
 use berth_shared::protocol::peer::{self, Reply};
 use berth_shared::protocol::sequence::{self, Sequence};
 use berth_shared::protocol::{canonical, idempotency_key};
@@ -19,12 +19,11 @@ use berth_shared::views::activity_view::Cause;
 use bytes::Bytes;
 use tokio::sync::mpsc::error::TrySendError;
 
-use super::backlog::Room;
+use super::backlog::ReservedMemory;
 use super::callers::Rights;
-use super::{Service, held_groups, refusal, refuse, send, target_lists};
+use super::{Address, Service, held_groups, refusal, refuse, send, target_lists};
 use crate::entity::erased::{CommandError, Kind};
 use crate::entity::system::consumer::Consumer;
-use crate::entity::violations::Violation;
 use crate::entity::{Entity, Registry};
 use crate::record::{Fingerprint, KeyOrigin, RequestKey, Scope, SequenceRow};
 use crate::shard::Shard;
@@ -46,6 +45,12 @@ pub(super) struct Time {
     pub(super) latency_target: Option<Duration>,
 }
 
+/// A command's share of the node's memory, and its place in its family.
+struct Reserved {
+    _memory: ReservedMemory,
+    _permit: EntityPermit,
+}
+
 /// The last steps of a command on its way to a mailbox, which need no service.
 struct Submission {
     write: Option<Write>,
@@ -60,24 +65,9 @@ struct Submission {
 }
 
 impl Service {
-    pub(super) fn execute(
-        &self,
-        write: Write,
-        execute: &Execute<'_>,
-        sequence: Option<Sequence<'_>>,
-        rights: Rights,
-        time: Time,
-        reply: Reply,
-    ) {
-        self.submit(Some(write), execute, sequence, rights, time, reply);
-    }
-
-    pub(super) fn merge(&self, execute: &Execute<'_>, time: Time, reply: Reply) {
-        self.submit(None, execute, None, Rights::default(), time, reply);
-    }
-
-    /// Without `write`, the body is a replica to merge.
-    fn submit(
+    /// Checks a command as far as that needs no entity, and sends it on its way to the mailbox. Without `write`, the body is a
+    /// replica to merge.
+    pub(super) fn submit(
         &self,
         write: Option<Write>,
         execute: &Execute<'_>,
@@ -86,24 +76,15 @@ impl Service {
         Time { deadline, latency_target }: Time,
         reply: Reply,
     ) {
-        let Some((key, hosted)) = self.locate(execute.shard, execute.kind, execute.id) else {
-            return self.refuse_unlocated(execute.shard, execute.kind, execute.id, reply);
-        };
+        let entity = Address { shard: execute.shard, kind: execute.kind, id: execute.id };
+        let Some((key, hosted)) = self.locate(entity) else { return self.refuse_unlocated(entity, reply) };
         if let Some(detail) = self.lack_of_version(execute, sequence.is_some()) {
             return refuse(reply, Code::NeedsUpdate, detail);
         }
-        // Only an owner is sure to know a deployment that has brought the kind or the command, the shard's last break, and
-        // the end of its hold.
-        let has_tags = execute.precondition.has_tags();
-        let held = held_groups::refusal(execute, &hosted.shard, &self.gate);
-        let needs_owner =
-            has_tags || held.is_some() || self.program.host().is_some() || self.program.newest().id.number > 0;
-        if needs_owner && hosted.group.term().is_none() {
-            return send(reply, &Response::WrongOwner { owner: self.owners.redirect(execute.shard, key.hash64()) });
-        }
-        if let Some(refusal) = held {
+        if let Some(refusal) = self.check_owner(execute, &key, &hosted) {
             return send(reply, &refusal);
         }
+
         let registry = self.registry();
         let Some(kind) = self.kind_to_run(&registry, execute) else {
             return refuse(reply, Code::UnknownKind, "there is no such kind");
@@ -111,18 +92,24 @@ impl Service {
         if execute.principal.len() > PRINCIPAL_BYTES_MAX {
             return refuse(reply, Code::InvalidRequest, "the name of the credential is too long");
         }
+
+        // From here on, the command has a report and counts as load, even if it is refused.
         let arrival = Arrival { now: self.seams.clock.now(), deadline, latency_target };
-        let report = begin_report(&hosted.shard, (&key, &**kind), write, execute, arrival.now);
-        let (room, permit) = match self.reserve(&key, execute, &hosted.shard, arrival.now) {
+        let report = begin_report(&hosted.shard, &key, &**kind, write, execute, arrival.now);
+        let reserved = match self.reserve(&key, execute, &hosted.shard, arrival.now) {
             Ok(reserved) => reserved,
             Err(detail) => return refuse_excess(reply, report, detail),
         };
+
+        // The executor recognizes a retry by this key. A merge needs none, and neither does a command with only a
+        // sequence number.
         let keyed = write.filter(|_| sequence.is_none() || !execute.idempotency_key.is_empty());
         let precondition = encode_precondition(&execute.precondition);
         let (request, other_scope) = match keyed {
             Some(write) => self.request_key(write, execute, &key, &precondition),
             None => (without_key(execute), None),
         };
+
         let submission = Submission {
             write,
             may_be_repeated: sequence.is_some() || execute.key_origin == KeyOrigin::Client,
@@ -134,10 +121,13 @@ impl Service {
         let sequence = sequence.map(|Sequence { sender, number }| {
             Box::new(command::Sequence { key: SequenceRow::key(&key, execute.principal, sender), number })
         });
-        let mut answer = self.answer(execute.shard, key.hash64(), (room, permit), reply);
+
+        // An end user sees the answer only through the kind's access rules.
+        let mut answer = self.answer(execute.shard, key.hash64(), reserved, reply);
         if let Some(user) = user {
             answer = self.shown_to(user, hosted.reader.clone(), key.clone(), answer);
         }
+
         let command = Command {
             internal: None,
             key,
@@ -161,6 +151,18 @@ impl Service {
         self.pass_on(submission, command, execute, hosted);
     }
 
+    /// Sends a command on to the owner if only that can judge it, and refuses it if its consumer group is held.
+    fn check_owner(&self, execute: &Execute<'_>, key: &EntityKey, hosted: &Replica) -> Option<Response<'static>> {
+        // Only an owner is sure to know a deployment that has brought the kind or the command, the shard's last break, and
+        // the end of its hold.
+        let held = held_groups::refusal(execute, &hosted.shard, &self.gate);
+        let may_have_scripts = || self.program.host().is_some() || self.program.newest().id.number > 0;
+        if (execute.precondition.has_tags() || held.is_some() || may_have_scripts()) && hosted.group.term().is_none() {
+            return Some(Response::WrongOwner { owner: self.owners.redirect(execute.shard, key.hash64()) });
+        }
+        held
+    }
+
     fn kind_to_run<'a>(&self, registry: &'a Registry, execute: &Execute<'_>) -> Option<&'a Arc<dyn Kind>> {
         if target_lists::is_asked(execute) {
             return target_lists::kind().filter(|_| self.versions.committed.allows(ClusterVersion::TARGET_LISTS));
@@ -175,11 +177,12 @@ impl Service {
         execute: &Execute<'_>,
         shard: &Shard,
         now: BootInstant,
-    ) -> Result<(Room, EntityPermit), &'static str> {
-        let Some(room) = self.backlog.enter(execute.body) else {
+    ) -> Result<Reserved, &'static str> {
+        let Some(memory) = self.backlog.enter(execute.body) else {
             shard.shedder.note_excess();
             return Err("the node has reached its limit of pending commands");
         };
+
         let Some(permit) = self.permits.enter(key) else {
             if shard.registry().is_in_family(key.kind()) {
                 self.refused.note(key, now);
@@ -187,7 +190,7 @@ impl Service {
             shard.shedder.note_excess();
             return Err("too many commands wait for this entity or its family");
         };
-        Ok((room, permit))
+        Ok(Reserved { _memory: memory, _permit: permit })
     }
 
     /// Converts the command's tags, and decodes its body. Neither may block the connection, which has the gateway's other requests
@@ -200,9 +203,12 @@ impl Service {
         {
             (command.precondition, is_resolved) = (plain, true);
         }
+
+        // Nearly all commands take this way, without another task.
         if is_resolved && execute.body.len() <= Spawner::LARGE_INPUT_BYTES {
             return submission.send(command, execute.command, execute.body, &hosted);
         }
+
         let (name, body) = (execute.command.to_owned(), execute.body.to_vec());
         let (decoders, seams, replica) = (self.decoders.clone(), self.seams.clone(), hosted.clone());
         let decode = move |command: Command| {
@@ -259,6 +265,7 @@ impl Service {
             Write::Delete => ("", execute.command.as_bytes()),
             Write::Erase => (" erase", execute.command.as_bytes()),
         };
+
         let scope = |idempotency_key: &str| Scope::new(execute.principal, key, idempotency_key);
         let (scope, other_scope) = match idempotency_key::unpair(execute.idempotency_key) {
             Some((newer, earlier)) if self.versions.committed.allows(ClusterVersion::KEY_PAIRS) => {
@@ -272,6 +279,7 @@ impl Service {
                 (execute.attempt > 1).then(|| scope(&idempotency_key::other_spelling(execute.idempotency_key))),
             ),
         };
+
         let request = RequestKey {
             scope,
             fingerprint: Fingerprint::new(name, body, precondition),
@@ -283,9 +291,8 @@ impl Service {
         (request, other_scope)
     }
 
-    /// Creates the channel for a command's answer. The resources in `taken` are released with the answer, or when the
-    /// command is dropped.
-    fn answer(&self, shard: ShardId, hash: u64, taken: (Room, EntityPermit), reply: Reply) -> Answer {
+    /// Creates the channel for a command's answer. `reserved` is released with the answer, or when the command is dropped.
+    fn answer(&self, shard: ShardId, hash: u64, reserved: Reserved, reply: Reply) -> Answer {
         let owners = self.owners.clone();
         Answer::new(move |response| {
             match response {
@@ -295,7 +302,7 @@ impl Service {
                 }
                 response => send(reply, &response),
             }
-            drop(taken);
+            drop(reserved);
         })
     }
 }
@@ -303,6 +310,7 @@ impl Service {
 impl Submission {
     /// Decodes the body, which takes time in proportion to its size.
     fn send(self, mut command: Command, name: &str, body: &[u8], hosted: &Replica) {
+        // A retry may spell the same body differently, so the command keeps the fingerprints of both spellings.
         if let Some(precondition) = &self.fingerprinted
             && let Some(canonical) = canonical::respelt(body)
         {
@@ -312,12 +320,16 @@ impl Submission {
             }
             command.other_fingerprint = Some(other);
         }
+
         // A kind's own `Deserialize` may hang or crash too.
         let read = || decode(self.write, name, body, &*command.kind);
         let decoded = match self.write {
             Some(Write::Execute) => hosted.shard.penalties().run(&command.key, name, read),
             _ => Ok(read()),
         };
+
+        // A request that may be a retry goes on despite its body, because only the executor knows whether an earlier
+        // attempt was applied.
         command.action = match decoded.unwrap_or_else(|ruling| Ok(Action::Penalized(ruling))) {
             Ok(action) => action,
             Err(CommandError::Invalid { detail, violations }) if self.write.is_some() && self.may_be_repeated => {
@@ -326,6 +338,7 @@ impl Submission {
             Err(CommandError::Unknown(detail)) if self.may_be_repeated => Action::Unknown(detail),
             Err(error) => return refuse_undecoded(command.answer, error),
         };
+
         if let Some(detail) = self.lack_of_room {
             return command.answer.refuse(Code::Overloaded, detail);
         }
@@ -335,7 +348,7 @@ impl Submission {
                 command.answer.refuse(Code::Overloaded, "too many commands wait for the entity's shard");
             }
             // The replica was deleted, or the node is stopping. Another node owns the shard, or will.
-            Err(TrySendError::Closed(command)) => command.answer.send(Response::WrongOwner { owner: None }),
+            Err(TrySendError::Closed(command)) => command.answer.refuse_as_not_owner(),
         }
     }
 }
@@ -343,7 +356,8 @@ impl Submission {
 /// The report measures from the same moment as load shedding does.
 fn begin_report(
     shard: &Arc<Shard>,
-    (key, kind): (&EntityKey, &dyn Kind),
+    key: &EntityKey,
+    kind: &dyn Kind,
     write: Option<Write>,
     execute: &Execute<'_>,
     arrived: BootInstant,
@@ -395,22 +409,12 @@ fn decode(write: Option<Write>, name: &str, body: &[u8], kind: &dyn Kind) -> Res
 fn refuse_undecoded(answer: Answer, error: CommandError) {
     match error {
         CommandError::Unknown(detail) => answer.refuse(Code::UnknownCommand, &detail),
-        CommandError::Invalid { detail, violations } => refuse_body(answer, Code::InvalidRequest, &detail, &violations),
+        CommandError::Invalid { detail, violations } => answer.refuse_body(Code::InvalidRequest, &detail, &violations),
         CommandError::Failed(error) => {
             answer.note_failure(failure_of(&error));
             answer.refuse(Code::Internal, "the entity's code failed; nothing was written");
         }
     }
-}
-
-/// Refuses a command because of errors in its body.
-fn refuse_body(answer: Answer, code: Code, detail: &str, violations: &[Violation]) {
-    let mut response = refusal(code, detail);
-    if let Response::Refused(refusal) = &mut response {
-        let places = violations.iter().map(|Violation { pointer, detail }| message::Violation { pointer, detail });
-        refusal.violations.extend(places);
-    }
-    answer.send(response);
 }
 
 /// Histories are left out, because a retry may name the same version with or without one.

@@ -11,7 +11,7 @@ use berth_shared::protocol::peer::Reply;
 use berth_shared::seam::BootInstant;
 
 use super::owners::Owners;
-use super::{OTHER_SHARDS, Service, refuse, send};
+use super::{OTHER_SHARDS, Service, TOO_MANY_POLLS, refuse, refuse_store, send};
 use crate::entity::script::shown_slice;
 use crate::record::metadata::{self, Fields};
 use crate::shard::derived::Definitions;
@@ -39,9 +39,7 @@ impl Service {
             return refuse(reply, code, &detail);
         }
         let wait = Duration::from_millis(wait_millis.min(feed::WAIT_MILLIS_MAX).into());
-        let Ok(place) = (!wait.is_zero()).then(|| self.polls.clone().try_acquire_owned()).transpose() else {
-            return refuse(reply, Code::Overloaded, "the node has reached its limit of long polls");
-        };
+        let Ok(place) = self.poll_permit(wait) else { return refuse(reply, Code::Overloaded, TOO_MANY_POLLS) };
         self.metrics.reads.increment();
         let limit = limit.clamp(1, feed::LIMIT_MAX) as usize;
         let bytes_max = bytes_max.clamp(1, feed::PAGE_BYTES_MAX) as usize;
@@ -60,10 +58,7 @@ impl Service {
                     }
                     answer(&owners, &ranges, request, gateway, reply);
                 }
-                Some(Err(error)) => {
-                    tracing::error!(%error, "cannot read the store");
-                    refuse(reply, Code::Unavailable, "the node cannot read its store");
-                }
+                Some(Err(error)) => refuse_store(&error, reply),
                 None => {}
             }
         });

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use berth_shared::cluster_version::ClusterVersion;
-use berth_shared::ids::{ShardId, Version};
+use berth_shared::ids::Version;
 use berth_shared::problem::Code;
 use berth_shared::protocol::access::{Content, Followed, NOT_YET, Readers};
 use berth_shared::protocol::message::{Consistency, Response};
@@ -13,7 +13,7 @@ use berth_shared::protocol::views::{Bookmark, VIEW_LOST, ViewId};
 use berth_shared::seam::BootInstant;
 
 use super::answering::Answering;
-use super::{Service, refuse};
+use super::{Address, Service, TOO_MANY_POLLS, refuse};
 use crate::shard::reads::end_user::{EndUser, Present};
 use crate::shard::reads::grounds::Grounds;
 use crate::shard::reads::reader::Error;
@@ -23,18 +23,17 @@ impl Service {
     /// state.
     pub(super) fn follow(
         &self,
-        (shard, kind, id): (ShardId, &str, &str),
-        (only, view): (Option<Vec<&str>>, Option<ViewId>),
+        entity: Address<'_>,
+        only: Option<Vec<&str>>,
+        view: Option<ViewId>,
         user: Option<EndUser>,
         deadline: BootInstant,
         reply: Reply,
     ) {
-        if self.registry().get(kind).is_none() {
+        if self.registry().get(entity.kind).is_none() {
             return self.refuse_kind(reply);
         }
-        let Some((key, hosted)) = self.locate(shard, kind, id) else {
-            return self.refuse_unlocated(shard, kind, id, reply);
-        };
+        let Some((key, hosted)) = self.locate(entity) else { return self.refuse_unlocated(entity, reply) };
         let held = match view.map(|view| hosted.reader.held_view(view)) {
             Some(None) => return refuse(reply, Code::Internal, VIEW_LOST),
             None if user.is_none() => return refuse(reply, Code::InvalidRequest, "the request names no caller"),
@@ -97,15 +96,13 @@ impl Service {
     /// the place of one for each entity.
     pub(super) fn poll_family(
         &self,
-        (shard, kind, id): (ShardId, &str, &str),
+        entity: Address<'_>,
         after: Option<Bookmark>,
         wait: Duration,
         deadline: BootInstant,
         reply: Reply,
     ) {
-        let Some((root, hosted)) = self.locate(shard, kind, id) else {
-            return self.refuse_unlocated(shard, kind, id, reply);
-        };
+        let Some((root, hosted)) = self.locate(entity) else { return self.refuse_unlocated(entity, reply) };
         let (answering, given_up) = (Answering::new(&hosted, &root, &self.owners), reply.given_up());
         self.spawn_until(deadline, async move {
             match given_up.run_until_cancelled(answering.reader.poll_family(&root, after, wait)).await {
@@ -119,19 +116,16 @@ impl Service {
     /// A long poll for the follower of a child, which must also learn of changes to the members of its ancestors.
     pub(super) fn await_change(
         &self,
-        (shard, kind, id): (ShardId, &str, &str),
-        (version, ancestry): (Version, u64),
+        entity: Address<'_>,
+        version: Version,
+        ancestry: u64,
         wait: Duration,
         deadline: BootInstant,
         reply: Reply,
     ) {
-        let Some((key, hosted)) = self.locate(shard, kind, id) else {
-            return self.refuse_unlocated(shard, kind, id, reply);
-        };
+        let Some((key, hosted)) = self.locate(entity) else { return self.refuse_unlocated(entity, reply) };
         self.metrics.reads.increment();
-        let Ok(place) = (!wait.is_zero()).then(|| self.polls.clone().try_acquire_owned()).transpose() else {
-            return refuse(reply, Code::Overloaded, "the node has reached its limit of long polls");
-        };
+        let Ok(place) = self.poll_permit(wait) else { return refuse(reply, Code::Overloaded, TOO_MANY_POLLS) };
         let (answering, given_up) = (Answering::new(&hosted, &key, &self.owners), reply.given_up());
         self.spawn_until(deadline, async move {
             let changed =

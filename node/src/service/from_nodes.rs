@@ -48,9 +48,7 @@ impl Service {
             Ok(NodeRequest::Members { shard }) => self.confirm_members(shard, reply),
             Ok(NodeRequest::Holdings { shards }) => {
                 let holdings = (self.holdings)(shards);
-                self.seams.spawner.spawn(async move {
-                    send(reply, &holdings.await.into_iter().map(Holding::unsplit).collect::<Vec<_>>());
-                });
+                self.send_later(reply, async { Vec::from_iter(holdings.await.into_iter().map(Holding::unsplit)) });
             }
             Ok(NodeRequest::FamilyHoldings { shards }) => self.send_later(reply, (self.holdings)(shards)),
             Ok(NodeRequest::FamilyIncarnation { shard }) => send(reply, &self.incarnations.latest_in_family(shard)),
@@ -77,15 +75,12 @@ impl Service {
             Ok(NodeRequest::PrepareSplit { part }) => self.prepare_split(part, reply),
             Ok(NodeRequest::Splits(ask)) => self.send_later(reply, (self.splits)(ask)),
             Ok(NodeRequest::Agenda(ask)) => self.send_later(reply, (self.agendas)(ask)),
-            Ok(NodeRequest::Usage) => self.report_usage(reply),
+            Ok(NodeRequest::Usage) => self.send_later(reply, self.load.clone().usage()),
             Ok(NodeRequest::Balance) => send(reply, &self.load.view()),
             Ok(NodeRequest::Deployment) => send(reply, &&self.program.newest().stored[..]),
             Ok(NodeRequest::Deployed(row)) => {
                 let (deployments, row) = (self.deployments.clone(), payload.slice_ref(row));
-                self.seams.spawner.spawn(async move {
-                    deployments.take(row).await;
-                    send(reply, &());
-                });
+                self.send_later(reply, async move { deployments.take(row).await });
             }
             Ok(NodeRequest::Penalties(request)) => self.answer_penalties(peer.node, request, reply),
             Ok(NodeRequest::Checks(request)) => self.answer_checks(payload.slice_ref(request), reply),
@@ -131,9 +126,8 @@ impl Service {
         answer: fn((Term, Receipt)) -> Option<T>,
     ) {
         let (shard_table, incarnations) = (self.shard_table.clone(), self.incarnations.clone());
-        self.seams.spawner.spawn(async move {
-            let received = deliveries::receive(&shard_table, &incarnations, sender_term, delivery).await;
-            send(reply, &received.and_then(answer));
+        self.send_later(reply, async move {
+            deliveries::receive(&shard_table, &incarnations, sender_term, delivery).await.and_then(answer)
         });
     }
 
@@ -170,17 +164,12 @@ impl Service {
         }
     }
 
-    fn report_usage(&self, reply: Reply) {
-        let usage = self.load.clone().usage();
-        self.seams.spawner.spawn(async move { send(reply, &usage.await) });
-    }
-
     fn prepare_split(&self, part: Part, reply: Reply) {
         if !self.versions.committed.allows(ClusterVersion::SPLITS) {
             return send(reply, &Err::<(), _>("it has not learned the cluster's version yet"));
         }
         let hosted = self.shard_table.get(part.shard());
-        self.seams.spawner.spawn(async move { send(reply, &prepare_split(hosted, part).await) });
+        self.send_later(reply, prepare_split(hosted, part));
     }
 
     fn warm(&self, shard: ShardId, keys: &[(String, String)], reply: Reply) {
@@ -197,25 +186,16 @@ impl Service {
 
     fn confirm_members_and_part(&self, shard: ShardId, reply: Reply) {
         let hosted = self.shard_table.get(shard);
-        self.seams.spawner.spawn(async move {
+        self.send_later(reply, async move {
             // The part is read last: a confirmed leader has applied the split with which its recovery ends.
-            let confirmed = match &hosted {
-                Some(hosted) => hosted.group.confirmed_membership().await.map(|members| (members, hosted.shard.part())),
-                None => None,
-            };
-            send(reply, &confirmed);
+            let hosted = hosted?;
+            Some((hosted.group.confirmed_membership().await?, hosted.shard.part()))
         });
     }
 
     fn confirm_members(&self, shard: ShardId, reply: Reply) {
         let hosted = self.shard_table.any(shard);
-        self.seams.spawner.spawn(async move {
-            let confirmed = match &hosted {
-                Some(hosted) => hosted.group.confirmed_membership().await,
-                None => None,
-            };
-            send(reply, &confirmed);
-        });
+        self.send_later(reply, async move { hosted?.group.confirmed_membership().await });
     }
 }
 

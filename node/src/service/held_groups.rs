@@ -5,13 +5,14 @@
 use std::borrow::Cow;
 
 use berth_shared::problem::Code;
-use berth_shared::protocol::message::{Execute, Response};
+use berth_shared::protocol::message::{Execute, Refusal, Response};
 use serde::Deserialize;
 
 use crate::entity::Entity;
 use crate::entity::system::consumer::Consumer;
 use crate::shard::Shard;
-use crate::shard::messaging::calls::{Gate, Passage};
+use crate::shard::executor::command;
+use crate::shard::messaging::calls::{CallGate, Passage};
 
 /// `berth-connect resume` and `reset` join under such names. An operator runs them, usually before the release.
 const OPERATOR_PREFIX: &str = "operator-";
@@ -28,7 +29,7 @@ struct SyncRequest<'a> {
 }
 
 /// The refusal of a command that the shard's hold forbids.
-pub(super) fn refusal(execute: &Execute<'_>, shard: &Shard, gate: &Gate) -> Option<Response<'static>> {
+pub(super) fn refusal(execute: &Execute<'_>, shard: &Shard, gate: &CallGate) -> Option<Response<'static>> {
     if execute.kind != Consumer::KIND || execute.command != "sync" {
         return None;
     }
@@ -45,10 +46,6 @@ pub(super) fn refusal(execute: &Execute<'_>, shard: &Shard, gate: &Gate) -> Opti
         return None;
     }
 
-    let mut response = super::refusal(Code::Unavailable, detail);
-    if let Response::Refused(refusal) = &mut response {
-        // With a position, gateways pass the refusal on instead of retrying until the deadline.
-        refusal.seen = Some(shard.seen());
-    }
-    Some(response)
+    // With a position, gateways pass the refusal on instead of retrying until the deadline.
+    Some(Response::Refused(Refusal { seen: Some(shard.seen()), ..command::refusal(Code::Unavailable, detail) }))
 }

@@ -12,11 +12,11 @@ use berth_shared::seam::BootInstant;
 use tracing::Instrument;
 
 use super::owners::Owners;
-use super::{OTHER_SHARDS, Service, redirect, refuse, send};
+use super::{OTHER_SHARDS, Service, redirect, refuse, refuse_store, send};
 use crate::shard::reads::end_user::EndUser;
 use crate::shard::reads::listing::{self, ListFilter, ListPage};
 use crate::shard::reads::reader::{Error, Reader};
-use crate::store::{self, Span};
+use crate::store::Span;
 
 /// Limit on entities per response.
 const LIMIT_MAX: u32 = 1000;
@@ -106,11 +106,6 @@ fn deciding(user: Option<&EndUser>, readers: &[(Reader, PartId)]) -> Option<(End
 async fn check(deciding: Option<&(EndUser, Reader)>, kind: &str) -> Result<(), Option<Error>> {
     let Some((user, reader)) = deciding else { return Ok(()) };
     if user.may_list(reader, kind).await.map_err(Some)? { Ok(()) } else { Err(None) }
-}
-
-fn refuse_store(error: &store::Error, reply: Reply) {
-    tracing::error!(%error, "cannot read the store");
-    refuse(reply, Code::Unavailable, "the node cannot read its store");
 }
 
 fn answer(

@@ -36,7 +36,7 @@ use berth_shared::ids::{ClusterId, ShardId, Term};
 use berth_shared::key::EntityKey;
 use berth_shared::part::{Part, PartId, SHARDS_MAX};
 use berth_shared::problem::Code;
-use berth_shared::protocol::message::{Push, Refusal, Request, Response, Write};
+use berth_shared::protocol::message::{Push, Request, Response, Write};
 use berth_shared::protocol::peer::{self, Class, Handler, Identity, Incoming, PushSender, Reply, Role};
 use berth_shared::protocol::shard_map::ShardOwner;
 use berth_shared::refused_families::RefusedFamilies;
@@ -49,7 +49,7 @@ use berth_shared::views::finding::Finding;
 use berth_shared::views::split_view;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
 use tracing::{Instrument, Span};
 
 use crate::cluster::bootstrap::Answerer;
@@ -70,10 +70,12 @@ use crate::raft::Groups;
 use crate::record::KeyOrigin;
 use crate::recovery::survey::Holding;
 use crate::report::Reporter;
+use crate::shard::executor::command;
 use crate::shard::kinds::Program;
 use crate::shard::reads::polling::Poll;
 use crate::shard::reads::reader::Reader;
 use crate::shard::table::{Replica, ShardTable};
+use crate::store;
 use backlog::Backlog;
 use callers::Rights;
 use commands::Time;
@@ -91,6 +93,7 @@ const EVENTS_MAX: u32 = 1000;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The refusal of a request that names a shard or part which cannot have its keys.
 const OTHER_SHARDS: &str = "the gateway and this node disagree about the number of shards";
+const TOO_MANY_POLLS: &str = "the node has reached its limit of long polls";
 const UNDECODABLE: &str = "the request does not decode";
 
 pub struct Service {
@@ -101,7 +104,7 @@ pub struct Service {
     pub deployments: Arc<Deployments>,
     pub shard_table: Arc<ShardTable>,
     /// Holds the consumer groups of a cluster that was replaced.
-    pub gate: crate::shard::messaging::calls::Gate,
+    pub gate: crate::shard::messaging::calls::CallGate,
     pub owners: Arc<Owners>,
     pub metrics: Metrics,
     /// Writes are refused while it is at its size limit.
@@ -148,6 +151,14 @@ pub struct Service {
     pub incarnations: Arc<Incarnations>,
 }
 
+/// The entity that a request names, and the shard in which its gateway expects it. None of that is checked yet.
+#[derive(Clone, Copy)]
+struct Address<'a> {
+    shard: ShardId,
+    kind: &'a str,
+    id: &'a str,
+}
+
 /// Sentences for operators.
 pub type Findings = Arc<dyn Fn() -> Vec<Finding> + Send + Sync>;
 
@@ -177,6 +188,8 @@ impl Handler for Service {
         if incoming.peer.role == Role::Node {
             return self.handle_node(incoming);
         }
+
+        // A request may be wrapped in others, which name its caller, its latency target, or the form of its events.
         let Incoming { payload, deadline, reply, peer: gateway, .. } = incoming;
         let mut time = Time { deadline, latency_target: None };
         let (request, caller) = match peer::decode::<Request<'_>>(&payload) {
@@ -199,6 +212,7 @@ impl Handler for Service {
         else {
             return refuse(reply, Code::InvalidRequest, UNDECODABLE);
         };
+
         if let Some(refusal) = self.check_replication(&request, gateway.versions.supported()) {
             return send(reply, &refusal);
         }
@@ -250,60 +264,60 @@ impl Service {
         time: Time,
         reply: Reply,
     ) {
-        let deadline = time.deadline;
+        let (deadline, at) = (time.deadline, |shard, kind, id| Address { shard, kind, id });
         match request {
-            Request::Execute(execute) => self.execute(Write::Execute, &execute, None, rights, time, reply),
-            Request::Delete(execute) => self.execute(Write::Delete, &execute, None, rights, time, reply),
-            Request::Erase(execute) => self.execute(Write::Erase, &execute, None, rights, time, reply),
+            Request::Execute(execute) => self.submit(Some(Write::Execute), &execute, None, rights, time, reply),
+            Request::Delete(execute) => self.submit(Some(Write::Delete), &execute, None, rights, time, reply),
+            Request::Erase(execute) => self.submit(Some(Write::Erase), &execute, None, rights, time, reply),
             Request::Sequenced { write, execute, sequence } => {
-                self.execute(write, &execute, Some(sequence), rights, time, reply);
+                self.submit(Some(write), &execute, Some(sequence), rights, time, reply);
             }
-            Request::Merge(execute) => self.merge(&execute, time, reply),
+            Request::Merge(execute) => self.submit(None, &execute, None, Rights::default(), time, reply),
             Request::Replica { shard, kind, id, consistency, traceparent } => {
                 self.span("replica", traceparent)
-                    .in_scope(|| self.replica((shard, kind, id), consistency, deadline, reply));
+                    .in_scope(|| self.replica(at(shard, kind, id), consistency, deadline, reply));
             }
             Request::Origins { parts } => self.origins(&parts, deadline, reply),
             Request::Read { shard, kind, id, consistency, traceparent } => {
                 let span = self.read_span("read", kind, traceparent);
-                span.in_scope(|| self.read((shard, kind, id), consistency, rights.user, deadline, reply));
+                span.in_scope(|| self.read(at(shard, kind, id), consistency, rights.user, deadline, reply));
             }
             Request::Follow { shard, kind, id, only } => {
-                self.follow((shard, kind, id), (only.map(|only| vec![only]), None), rights.user, deadline, reply);
+                self.follow(at(shard, kind, id), only.map(|only| vec![only]), None, rights.user, deadline, reply);
             }
             Request::Watched { shard, kind, id, watchers, view } => {
-                self.follow((shard, kind, id), (Some(watchers), view), rights.user, deadline, reply);
+                self.follow(at(shard, kind, id), Some(watchers), view, rights.user, deadline, reply);
             }
             Request::Family { shard, kind, id, after, wait_millis } => {
-                self.poll_family((shard, kind, id), after, wait_of(wait_millis), deadline, reply);
+                self.poll_family(at(shard, kind, id), after, wait_of(wait_millis), deadline, reply);
             }
             Request::AwaitChange { shard, kind, id, version, ancestry, wait_millis } => {
-                self.await_change((shard, kind, id), (version, ancestry), wait_of(wait_millis), deadline, reply);
+                self.await_change(at(shard, kind, id), version, ancestry, wait_of(wait_millis), deadline, reply);
             }
-            Request::Signal { shard, kind, id, signals } => self.signal((shard, kind, id), signals, deadline, reply),
+            Request::Signal { shard, kind, id, signals } => self.signal(at(shard, kind, id), signals, deadline, reply),
             Request::Presence { shard, kind, id, after, wait_millis } => {
-                self.presence((shard, kind, id), after, wait_of(wait_millis), reply);
+                self.presence(at(shard, kind, id), after, wait_of(wait_millis), reply);
             }
             Request::Events { shard, kind, id, after, limit, bytes_max, wait_millis, consistency, traceparent } => {
                 let span = self.read_span("events", kind, traceparent);
                 let (limit, bytes_max) = (limit.clamp(1, EVENTS_MAX) as usize, bytes_max as usize);
                 let (wait, patience) = (wait_of(wait_millis), self.patience(deadline));
                 let poll = Poll { after, limit, bytes_max, consistency, wait, patience };
-                span.in_scope(|| self.events((shard, kind, id), poll, upcasts, rights.user, deadline, reply));
+                span.in_scope(|| self.events(at(shard, kind, id), poll, upcasts, rights.user, deadline, reply));
             }
             Request::Past { shard, kind, id, moment, consistency, traceparent } => {
                 let _span = self.read_span("past", kind, traceparent).entered();
-                self.past(shard, kind, id, PastRead { moment, consistency, deadline }, rights.user, reply);
+                self.past(at(shard, kind, id), PastRead { moment, consistency, deadline }, rights.user, reply);
             }
             Request::Survival { shard, kind, id, tag, consistency } => {
-                self.survival((shard, kind, id), tag, consistency, deadline, reply);
+                self.survival(at(shard, kind, id), tag, consistency, deadline, reply);
             }
             Request::List(list) => self.list(&list, Content::Ids, rights.user, deadline, reply),
             Request::ListStates(list) => self.list(&list, Content::States, rights.user, deadline, reply),
             Request::ListReplicas(list) => self.list(&list, Content::Replicas, None, deadline, reply),
             Request::Query(request) => self.query(request, rights.user, None, deadline, reply),
             Request::SharedQuery { request, viewers, view } => {
-                self.shared_query(request, rights.user, (&viewers, view), deadline, reply);
+                self.shared_query(request, rights.user, &viewers, view, deadline, reply);
             }
             Request::Changes(ask) => self.changes(&ask, gateway, reply),
             Request::Feed(read) => {
@@ -402,9 +416,14 @@ impl Service {
 
     /// Returns the entity's key and shard, if the request is valid, this node hosts the shard, and the key is in it. Readers and
     /// the executor check that again, because the shard may split meanwhile.
-    fn locate(&self, shard: ShardId, kind: &str, id: &str) -> Option<(EntityKey, Arc<Replica>)> {
+    fn locate(&self, Address { shard, kind, id }: Address<'_>) -> Option<(EntityKey, Arc<Replica>)> {
         let key = EntityKey::new(kind, id).ok()?;
         self.requested(shard).filter(|hosted| hosted.shard.holds(&key)).map(|hosted| (key, hosted))
+    }
+
+    /// Takes a permit for a read that may wait this long. One that does not wait needs none.
+    fn poll_permit(&self, wait: Duration) -> Result<Option<OwnedSemaphorePermit>, TryAcquireError> {
+        (!wait.is_zero()).then(|| self.polls.clone().try_acquire_owned()).transpose()
     }
 
     /// Returns the replica that a request is for, and counts the request as its work.
@@ -412,7 +431,7 @@ impl Service {
         self.shard_table.get(shard).inspect(|hosted| hosted.shard.work.count_request())
     }
 
-    fn refuse_unlocated(&self, shard: ShardId, kind: &str, id: &str, reply: Reply) {
+    fn refuse_unlocated(&self, Address { shard, kind, id }: Address<'_>, reply: Reply) {
         let has_held =
             |key: &EntityKey| Part::first_of(self.owners.shards(), shard).is_some_and(|part| part.holds(key));
         match EntityKey::new(kind, id) {
@@ -458,15 +477,12 @@ fn refuse(reply: Reply, code: Code, detail: &str) {
 }
 
 fn refusal(code: Code, detail: &str) -> Response<'_> {
-    Response::Refused(Refusal {
-        code,
-        detail,
-        reason: None,
-        current_version: None,
-        replayed: false,
-        seen: None,
-        violations: Vec::new(),
-    })
+    Response::Refused(command::refusal(code, detail))
+}
+
+fn refuse_store(error: &store::Error, reply: Reply) {
+    tracing::error!(%error, "cannot read the store");
+    refuse(reply, Code::Unavailable, "the node cannot read its store");
 }
 
 /// Estimated bytes of an answer besides its bodies.
@@ -482,6 +498,7 @@ fn send(reply: Reply, response: &Response<'_>) {
         Response::Stale { answer, .. } => answer.len(),
         _ => 256,
     };
+
     match peer::encode_with_capacity(response, ANSWER_BYTES + bodies) {
         Ok(payload) => reply.send(payload),
         Err(error) => tracing::error!(%error, "cannot encode an answer"),

@@ -1,10 +1,9 @@
 //! Reads of earlier states for gateways. A state at a given time is final only once the shard's replicated time has passed it;
 //! if nothing was written since, the owner advances that time first.
 
-use berth_shared::ids::{RequestId, ShardId};
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::protocol::message::{Consistency, Moment, Precondition, Response};
+use berth_shared::protocol::message::{Consistency, Moment, Response};
 use berth_shared::protocol::peer::{self, Reply};
 use berth_shared::seam::BootInstant;
 use bytes::Bytes;
@@ -13,9 +12,9 @@ use tokio::sync::oneshot;
 use tracing::Instrument;
 
 use super::answering::Answering;
-use super::{Service, refusal, refuse, send};
-use crate::record::{Fingerprint, KeyOrigin, RequestKey, Scope};
-use crate::shard::executor::command::{Action, Ahead, Answer, Command};
+use super::{Address, Service, refusal, refuse, send};
+use crate::record::{Fingerprint, Scope};
+use crate::shard::executor::command::{Action, Answer, Command};
 use crate::shard::reads::end_user::EndUser;
 use crate::shard::reads::reader;
 use crate::shard::table::Replica;
@@ -38,19 +37,9 @@ enum NotPassed {
 }
 
 impl Service {
-    pub(super) fn past(
-        &self,
-        shard: ShardId,
-        kind: &str,
-        id: &str,
-        wanted: PastRead,
-        user: Option<EndUser>,
-        reply: Reply,
-    ) {
-        let Some((key, hosted)) = self.locate(shard, kind, id) else {
-            return self.refuse_unlocated(shard, kind, id, reply);
-        };
-        if self.registry().get(kind).is_none() {
+    pub(super) fn past(&self, entity: Address<'_>, wanted: PastRead, user: Option<EndUser>, reply: Reply) {
+        let Some((key, hosted)) = self.locate(entity) else { return self.refuse_unlocated(entity, reply) };
+        if self.registry().get(entity.kind).is_none() {
             return refuse(reply, Code::UnknownKind, "there is no such kind");
         }
         self.metrics.reads.increment();
@@ -95,42 +84,19 @@ impl Service {
         if self.journal.is_full() {
             return Err(refusal(Code::Overloaded, "the node's journal is full").into());
         }
-        let (sender, passed) = oneshot::channel();
-        let answer = Answer::new(move |response| {
-            let outcome = match &response {
-                Response::Executed(_) => Ok(()),
-                Response::WrongOwner { .. } => Err(NotPassed::NotOwner),
-                // A refusal of this command refuses the read. Texts and numbers always encode.
-                refused => Err(NotPassed::Refused(peer::encode(refused).unwrap_or_default())),
-            };
-            // The reader may have stopped waiting.
-            let _ = sender.send(outcome);
+
+        let (answer, passed) = Answer::awaited(|response| match response {
+            Response::Executed(_) => Ok(()),
+            Response::WrongOwner { .. } => Err(NotPassed::NotOwner),
+            // A refusal of this command refuses the read. Texts and numbers always encode.
+            refused => Err(NotPassed::Refused(peer::encode(&refused).unwrap_or_default())),
         });
-        let request_id = RequestId(self.seams.random.next_u128());
-        let command = Command {
-            internal: None,
-            kind,
-            action: Action::PassTime(time_micros),
-            precondition: Precondition::None,
-            principal: String::new(),
-            request: RequestKey {
-                // Longer than any key from outside, so that none equals it.
-                scope: Scope::new("", key, &format!("{:0>300x}", request_id.0)),
-                fingerprint: Fingerprint::new("", &time_micros.to_le_bytes(), b""),
-                origin: KeyOrigin::Internal,
-            },
-            client: None,
-            ahead: Ahead::default(),
-            other_scope: None,
-            other_fingerprint: None,
-            sequence: None,
-            request_id,
-            attempt: 1,
-            wants_state: false,
-            deadline,
-            answer,
-            key: key.clone(),
-        };
+        let (id, action) = (self.seams.random.next_u128(), Action::PassTime(time_micros));
+        let mut command = Command::without_client(key.clone(), kind, action, id, deadline, answer);
+        // Longer than any key from outside, so that none equals it.
+        command.request.scope = Scope::new("", key, &format!("{id:0>300x}"));
+        command.request.fingerprint = Fingerprint::new("", &time_micros.to_le_bytes(), b"");
+
         match hosted.mailbox.try_send(command) {
             Ok(()) => Ok(passed),
             Err(TrySendError::Full(_)) => {

@@ -19,7 +19,7 @@ use berth_shared::seam::BootInstant;
 use tracing::Instrument;
 
 use super::owners::Owners;
-use super::{OTHER_SHARDS, Service, redirect, refuse, send};
+use super::{OTHER_SHARDS, Service, redirect, refuse, refuse_store, send};
 use crate::entity::indexes::Declared;
 use crate::shard::reads::end_user::EndUser;
 use crate::shard::reads::query::{self, Error, Plan, Query, Viewers};
@@ -44,7 +44,8 @@ impl Service {
         &self,
         request: Request,
         user: Option<EndUser>,
-        (viewers, view): (&[Viewer<'_>], Option<ViewId>),
+        viewers: &[Viewer<'_>],
+        view: Option<ViewId>,
         deadline: BootInstant,
         reply: Reply,
     ) {
@@ -279,10 +280,7 @@ fn answer(reply: Reply, result: Result<Answer, Error>, viewers: Option<&Viewers>
         | Error::TooMuchIncluded(_) => Code::TooBroad,
         Error::Late => Code::Overloaded,
         Error::ViewLost => Code::Internal,
-        Error::Store(error) => {
-            tracing::error!(%error, "cannot read the store");
-            return refuse(reply, Code::Unavailable, "the node cannot read its store");
-        }
+        Error::Store(error) => return refuse_store(error, reply),
     };
     refuse(reply, code, &error.to_string());
 }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::Consistency;
@@ -12,7 +11,7 @@ use berth_shared::seam::BootInstant;
 use futures_util::FutureExt;
 
 use super::answering::Answering;
-use super::{Service, refuse, upcast};
+use super::{Address, Service, TOO_MANY_POLLS, refuse, upcast};
 use crate::shard::reads::end_user::EndUser;
 use crate::shard::reads::polling::Poll;
 
@@ -22,16 +21,14 @@ const TIMEOUT_MAX: TimeLimit = TimeLimit::from_secs(1).plus_trips(2);
 impl Service {
     pub(super) fn read(
         &self,
-        (shard, kind, id): (ShardId, &str, &str),
+        entity: Address<'_>,
         consistency: Consistency,
         user: Option<EndUser>,
         deadline: BootInstant,
         reply: Reply,
     ) {
-        let Some((key, hosted)) = self.locate(shard, kind, id) else {
-            return self.refuse_unlocated(shard, kind, id, reply);
-        };
-        if self.registry().get(kind).is_none() {
+        let Some((key, hosted)) = self.locate(entity) else { return self.refuse_unlocated(entity, reply) };
+        if self.registry().get(entity.kind).is_none() {
             return refuse(reply, Code::UnknownKind, "there is no such kind");
         }
         self.metrics.reads.increment();
@@ -85,28 +82,21 @@ impl Service {
 
     pub(super) fn events(
         &self,
-        (shard, kind, id): (ShardId, &str, &str),
+        entity: Address<'_>,
         poll: Poll,
         upcasts: bool,
         mut user: Option<EndUser>,
         deadline: BootInstant,
         reply: Reply,
     ) {
-        let Some((key, hosted)) = self.locate(shard, kind, id) else {
-            return self.refuse_unlocated(shard, kind, id, reply);
-        };
-        if self.registry().get(kind).is_none() {
+        let Some((key, hosted)) = self.locate(entity) else { return self.refuse_unlocated(entity, reply) };
+        if self.registry().get(entity.kind).is_none() {
             return refuse(reply, Code::UnknownKind, "there is no such kind");
         }
         self.metrics.reads.increment();
         // Permit of a long poll, released with the answer, or when the caller has given up.
-        let place = match poll.wait.is_zero() {
-            true => None,
-            false => match self.polls.clone().try_acquire_owned() {
-                Ok(place) => Some((place, reply.given_up())),
-                Err(_) => return refuse(reply, Code::Overloaded, "the node has reached its limit of long polls"),
-            },
-        };
+        let Ok(place) = self.poll_permit(poll.wait) else { return refuse(reply, Code::Overloaded, TOO_MANY_POLLS) };
+        let place = place.map(|place| (place, reply.given_up()));
         let answering = Answering::new(&hosted, &key, &self.owners);
         let clock = self.seams.clock.clone();
         let read = async move {

@@ -2,7 +2,6 @@
 //! commands, and listings that of other listings.
 
 use berth_shared::cluster_version::ClusterVersion;
-use berth_shared::ids::ShardId;
 use berth_shared::part::PartId;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{Consistency, Execute, List, Refusal, Request, Response};
@@ -11,7 +10,8 @@ use berth_shared::protocol::replicas::{NOT_REPLICATED, NOT_YET, Origins};
 use berth_shared::seam::BootInstant;
 
 use super::answering::Answering;
-use super::{OTHER_SHARDS, Service, redirect, refusal, refuse, send};
+use super::{Address, OTHER_SHARDS, Service, redirect, refusal, refuse, refuse_store, send};
+use crate::shard::executor::command;
 use crate::shard::reads::origin;
 
 impl Service {
@@ -47,16 +47,8 @@ impl Service {
         is_refused.then(|| refusal(code, NOT_YET))
     }
 
-    pub(super) fn replica(
-        &self,
-        (shard, kind, id): (ShardId, &str, &str),
-        consistency: Consistency,
-        deadline: BootInstant,
-        reply: Reply,
-    ) {
-        let Some((key, hosted)) = self.locate(shard, kind, id) else {
-            return self.refuse_unlocated(shard, kind, id, reply);
-        };
+    pub(super) fn replica(&self, entity: Address<'_>, consistency: Consistency, deadline: BootInstant, reply: Reply) {
+        let Some((key, hosted)) = self.locate(entity) else { return self.refuse_unlocated(entity, reply) };
         self.metrics.reads.increment();
         let answering = Answering::new(&hosted, &key, &self.owners);
         if consistency == Consistency::Linearizable
@@ -84,10 +76,7 @@ impl Service {
                     let (origins, owners) = (Vec::from_iter(origins), redirect(&owners, &not_owned));
                     send(reply, &Response::Origins(Origins { origins, not_owned, owners, kinds }));
                 }
-                Err(error) => {
-                    tracing::error!(%error, "cannot read the store");
-                    refuse(reply, Code::Unavailable, "the node cannot read its store");
-                }
+                Err(error) => refuse_store(&error, reply),
             }
         });
     }
@@ -104,13 +93,6 @@ impl Service {
 }
 
 fn not_replicated() -> Response<'static> {
-    Response::Refused(Refusal {
-        code: Code::InvalidRequest,
-        detail: "the kind is not replicated; GET /v1/replicas lists the kinds that are",
-        reason: Some(NOT_REPLICATED),
-        current_version: None,
-        replayed: false,
-        seen: None,
-        violations: Vec::new(),
-    })
+    let detail = "the kind is not replicated; GET /v1/replicas lists the kinds that are";
+    Response::Refused(Refusal { reason: Some(NOT_REPLICATED), ..command::refusal(Code::InvalidRequest, detail) })
 }

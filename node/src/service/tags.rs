@@ -5,18 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::cluster_version::ClusterVersion;
-use berth_shared::ids::ShardId;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{Consistency, Push, Response};
 use berth_shared::protocol::peer::{PushSender, Reply};
 use berth_shared::protocol::tags::Tag;
 use berth_shared::seam::BootInstant;
 
-use super::Service;
 use super::answering::Answering;
+use super::{Address, Service};
 use crate::shard::executor::command::Command;
-use crate::shard::reads::survival;
-use crate::shard::reads::survival::Resolved;
+use crate::shard::reads::survival::{self, Resolved};
 use crate::shard::table::Replica;
 
 /// Interval at which a wait for the cluster version checks that its gateway is still connected.
@@ -86,15 +84,13 @@ impl Service {
 
     pub(super) fn survival(
         &self,
-        (shard, kind, id): (ShardId, &str, &str),
+        entity: Address<'_>,
         tag: Tag,
         consistency: Consistency,
         deadline: BootInstant,
         reply: Reply,
     ) {
-        let Some((key, hosted)) = self.locate(shard, kind, id) else {
-            return self.refuse_unlocated(shard, kind, id, reply);
-        };
+        let Some((key, hosted)) = self.locate(entity) else { return self.refuse_unlocated(entity, reply) };
         let (answering, cluster) = (Answering::new(&hosted, &key, &self.owners), self.cluster);
         self.spawn_until(deadline, async move {
             match answering.reader.survival(cluster, &key, tag, consistency).await {

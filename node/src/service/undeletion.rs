@@ -12,9 +12,8 @@ use crate::shard::maintenance::undeleting::{self, Error};
 impl Service {
     pub(super) fn undelete(&self, shard: ShardId, principal: &str, ask: Ask, reply: Reply) {
         let (kind, id) = ask.entity.split_once('/').unwrap_or_default();
-        let Some((key, hosted)) = self.locate(shard, kind, id) else {
-            return self.refuse_unlocated(shard, kind, id, reply);
-        };
+        let entity = Address { shard, kind, id };
+        let Some((key, hosted)) = self.locate(entity) else { return self.refuse_unlocated(entity, reply) };
 
         let (owners, principal) = (self.owners.clone(), principal.to_owned());
         self.spawn_for(reply, |reply| async move {

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use berth_shared::ids::NodeId;
 use berth_shared::problem::Code;
-use berth_shared::protocol::message::{Refusal, Response};
+use berth_shared::protocol::message::Response;
 use berth_shared::protocol::peer::{self, Handler, Incoming, Reply, Role};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::{Ask, InitRecord, Settings, Status};
 use crate::identity::Identity;
+use berth_node_shard::executor::command::refusal;
 use berth_node_transport::wire::NodeRequest;
 
 /// Limit on waiting proposals. Further ones are answered with the status, which shows that they were not accepted.
@@ -110,15 +111,7 @@ impl Handler for Service {
 }
 
 fn refuse(reply: Reply) {
-    let refusal = Refusal {
-        code: Code::Unavailable,
-        detail: "the node is not part of a cluster yet",
-        reason: None,
-        current_version: None,
-        replayed: false,
-        seen: None,
-        violations: Vec::new(),
-    };
+    let refusal = refusal(Code::Unavailable, "the node is not part of a cluster yet");
     match peer::encode(&Response::Refused(refusal)) {
         Ok(payload) => reply.send(payload),
         Err(error) => tracing::error!(%error, "cannot encode an answer"),

@@ -104,7 +104,7 @@ pub struct Concerns {
 }
 
 /// State kept for each node.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Trace {
     /// The node's newest facts.
     facts: Option<Arc<GossipState>>,
@@ -168,11 +168,14 @@ impl Decider {
         let beyond_max = sorted.candidates.len().saturating_sub(MEMBERS_MAX);
         self.concerns = Concerns { kept: sorted.kept, needed_by_regions: sorted.needed_by_regions, beyond_max };
         let (candidates, reason) = (sorted.candidates, sorted.reason);
+
         let is_placed = self.placed.as_ref().is_some_and(|(epoch, of)| *epoch == seen.plan.epoch && *of == candidates);
         if is_placed || candidates.is_empty() || !self.may_plan(seen) {
             self.change = None;
             return None;
         }
+
+        // Changes that come close together share one plan, because each plan may move replicas.
         let change = self.gather(seen.now, &candidates);
         let (since, newest) = (seen.now.since(change.since), seen.now.since(change.newest));
         let is_time = since >= GATHER_MAX || (newest >= GATHER && !sorted.is_unsettled);
@@ -213,24 +216,20 @@ impl Decider {
             let is_us = node == self.node;
             let is_heard = is_us || member.is_some_and(|member| member.suspected.is_none());
             let is_connected = is_us || seen.connected.contains(&node);
-            let nothing = || Trace {
-                facts: None,
-                here_since: None,
-                silent_since: None,
-                stopping_since: None,
-                was_planned: false,
-            };
-            let trace = self.traces.entry(node).or_insert_with(nothing);
+
+            let trace = self.traces.entry(node).or_default();
             if let Some(member) = member {
                 trace.facts = Some(member.facts.clone());
             }
             trace.was_planned |= planned(seen.plan, node).is_some();
+
             let since = |before: Option<BootInstant>, is_so: bool| is_so.then(|| before.unwrap_or(seen.now));
             trace.here_since = since(trace.here_since, is_heard && is_connected);
             trace.silent_since = since(trace.silent_since, !is_heard && !is_connected);
             let stops = trace.here_since.is_some() && member.is_some_and(|member| member.facts.is_stopping);
             trace.stopping_since = since(trace.stopping_since, stops);
         }
+
         self.patience = if self.is_stop_waiting(seen) { self.replace_after.min(STOP_WAIT) } else { self.replace_after };
     }
 
@@ -263,6 +262,8 @@ impl Decider {
         self.sort_planned(seen, &mut sorted);
         self.sort_others(seen, &mut sorted);
         sorted.keep_for_regions(seen.plan.replicas.into());
+
+        // Leaving nodes stay as long as the others could not hold the majority of a shard.
         let majority = seen.plan.majority();
         if sorted.live < majority {
             let planned = std::mem::take(&mut sorted.leaving);
@@ -273,8 +274,10 @@ impl Decider {
             sorted.reason.recalled = others.iter().map(|candidate| candidate.member.node).collect();
             sorted.keep(others);
         }
+
         sorted.reason.left = sorted.leaving.iter().map(|candidate| candidate.member.node).collect();
         sorted.candidates.sort_unstable_by_key(|candidate| candidate.member.node);
+
         let is_moved = |candidate: &&Candidate| {
             let planned = planned(seen.plan, candidate.member.node);
             planned.is_some_and(|member| member.address != candidate.member.address)

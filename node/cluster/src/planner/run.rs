@@ -89,6 +89,7 @@ impl Planner {
         let mut balancing = Balancing::new(&self.balance, &self.version, &self.seams);
         let mut in_force = InForce::default();
         let mut told = Concerns::default();
+
         loop {
             let mut pause = LOOK_INTERVAL;
             match in_force.look(&self.shard).await {
@@ -101,8 +102,11 @@ impl Planner {
                     pause = RETRY_PAUSE;
                 }
                 Ok(Some(plan)) => {
-                    let (proposal, outlook) = self.decide(&mut decider, (&mut growth, &mut skew), &plan).await;
+                    let (proposal, outlook) = self.decide(&mut decider, &mut growth, &mut skew, &plan).await;
                     tell(&mut told, decider.concerns());
+
+                    // One look adopts at most one plan. A change of members goes before more replicas, a split, or a
+                    // shift of load.
                     let adopted = match (self.count_reached(&plan), proposal) {
                         (Some(count), _) => self.double(&plan, count, "members have more shards than the plan").await,
                         (None, Some(proposal)) => self.adopt(&mut decider, plan, proposal).await,
@@ -225,12 +229,14 @@ impl Planner {
     async fn decide(
         &self,
         decider: &mut Decider,
-        (growth, skew): (&mut Growth, &mut SkewWatch<'_>),
+        growth: &mut Growth,
+        skew: &mut SkewWatch<'_>,
         plan: &Plan,
     ) -> (Option<Proposal>, Option<Outlook>) {
         let members = self.members.borrow().clone();
         let connected: BTreeSet<NodeId> = (self.connected)().into_iter().collect();
         let seen = Seen { now: self.seams.clock.now(), plan, members: &members, connected: &connected };
+
         let proposal = decider.decide(seen);
         let would_relieve = proposal.is_none() && skew.look(seen).await;
         let outlook = growth.look(seen, self.version.allows(ClusterVersion::SPLITS), would_relieve);
@@ -247,6 +253,7 @@ impl Planner {
             decider.placed(before.epoch, candidates);
             return Ok(());
         };
+
         let reason = reason.to_string();
         system::adopt(&next, &reason, &self.mailbox, &self.registry, &self.seams).await?;
         warn_of_regions(&next, &candidates);

@@ -103,6 +103,17 @@ enum Ended {
     Failed(String),
 }
 
+/// A step that changes the members of a shard's group.
+struct MemberChange<'a> {
+    hosted: &'a Replica,
+    /// The step counts only while this node leads in this term.
+    term: Term,
+    /// The epoch of the plan that calls for it.
+    epoch: u64,
+    peers: &'a Peers,
+    seams: &'a Seams,
+}
+
 type Steps = FuturesUnordered<BoxFuture<'static, (ShardId, &'static str, Ended)>>;
 
 impl Reconciler {
@@ -149,6 +160,8 @@ impl Reconciler {
         for node in connected {
             memory.connected.entry(node).or_insert(now);
         }
+
+        // All shards are judged by the same picture of the nodes.
         let members = self.members.borrow_and_update().clone();
         let stops = |member: &membership::Member| member.facts.is_stopping && member.suspected.is_none();
         memory.nodes.is_stopping = members.get(self.node).is_some_and(stops);
@@ -157,6 +170,7 @@ impl Reconciler {
         let epoch = self.plan.borrow().as_ref().map_or(0, |plan| plan.epoch);
         memory.nodes.turns = memory.since.turns(epoch, &members, now);
         memory.nodes.plan_age = memory.since.plan_age(now);
+
         let building =
             members.iter().filter(|member| member.facts.is_building || member.facts.disk_health == DiskHealth::Slow);
         memory.nodes.building = building.map(|member| member.node).collect();
@@ -165,12 +179,14 @@ impl Reconciler {
             member.facts.cannot_run_kinds || is_paused(member) || member.facts.disk_health == DiskHealth::WornOut
         });
         memory.nodes.unable = unable.map(|member| member.node).collect();
+
         let stands = |(node, since): (&NodeId, &BootInstant)| (now.since(*since) >= CONNECTED_MIN).then_some(*node);
         memory.nodes.available =
             memory.connected.iter().filter_map(stands).filter(|node| !leaving.contains(node)).collect();
         memory.nodes.regions = self.regions.get();
         memory.nodes.locations = members.iter().map(|member| (member.node, member.facts.location())).collect();
         memory.nodes.round_trip = self.seams.round_trip.get();
+
         memory.catching_up = false;
         let mut hosted = self.shard_table.all();
         // Splits that keep failing must not take every turn.
@@ -193,6 +209,7 @@ impl Reconciler {
             return;
         };
         self.review_losses(&mut observed);
+
         let now = self.seams.clock.now();
         let is_turn_taken = steps_of(memory, SPLIT) > 0;
         let planned = memory.planned(&plan, shard);
@@ -200,6 +217,8 @@ impl Reconciler {
         if track.term != observed.term {
             *track = Track { running: track.running, ..Track::new(observed.term, now) };
         }
+
+        // The step follows from the group as it is now, and not from earlier steps.
         let wants_split = shard != SYSTEM_SHARD && hosted.shard.part().count() < plan.shards();
         let may_split = wants_split && track.split_not_before() <= Some(now) && !(is_turn_taken && memory.splits_fail);
         let splitting = Splitting { may_split, is_held: hosted.group.is_held().is_some() };
@@ -211,6 +230,7 @@ impl Reconciler {
             }
             return;
         };
+
         let hand_offs = steps_of(memory, HAND_OFF);
         let Some(track) = memory.tracks.get_mut(&shard) else { return };
         // The next owner would repeat running calls. Shards wait for theirs together, before it is their turn.
@@ -223,6 +243,7 @@ impl Reconciler {
         if track.running.is_some() || now < track.not_before || (is_full && !matches!(step, Step::CatchUp(_))) {
             return;
         }
+
         let target = step.target().unwrap_or(self.node);
         if self.moves.begin(shard, step.name(), target, self.seams.clock.wall_micros()) {
             tracing::info!(%shard, step = step.name(), %target, term = observed.term, epoch = plan.epoch, "shard move: next step");
@@ -279,6 +300,7 @@ impl Reconciler {
         if kind == SPLIT {
             memory.splits_fail = !matches!(ended, Ended::Done);
         }
+
         let split_failure = track.split_failure.take_if(|_| kind == SPLIT);
         match ended {
             Ended::Failed(why) if kind == SPLIT => {
@@ -322,25 +344,19 @@ impl Reconciler {
             seams: seams.clone(),
         };
         let count = plan.shards();
+
         let taking = async move {
+            let change = MemberChange { hosted: &hosted, term, epoch, peers: &peers, seams: &seams };
             let taken = seams.spawner.timeout(seams.time(STEP_MAX), async {
                 match step {
-                    Step::AddLearner(_) => add_learner(&hosted, term, address, epoch, &peers, &seams).await,
+                    Step::AddLearner(_) => change.add_learner(address).await,
                     Step::HandOff(node) => hand_over(&hosted, node, &peers, &seams, &metrics).await,
                     Step::Split => split(&splitter, &hosted, count).await,
                     Step::CatchUp(_) => Ended::Done,
-                    Step::RemoveLearner(node) => change(&hosted, term, Change::RemoveLearner(node)).await,
-                    Step::RemoveLost { node, voters } => {
-                        match confirm_loss(&hosted, term, node, epoch, &peers, &seams).await {
-                            Ended::Done => {
-                                older_copies.note(node, seams.clock.now());
-                                change(&hosted, term, Change::Voters(voters)).await
-                            }
-                            ended => ended,
-                        }
-                    }
+                    Step::RemoveLearner(node) => change.make(Change::RemoveLearner(node)).await,
+                    Step::RemoveLost { node, voters } => change.remove_lost(node, voters, &older_copies).await,
                     Step::FinishChange(voters) | Step::Promote { voters, .. } | Step::RemoveVoter { voters, .. } => {
-                        change(&hosted, term, Change::Voters(voters)).await
+                        change.make(Change::Voters(voters)).await
                     }
                 }
             });
@@ -414,53 +430,44 @@ fn jitter(seams: &Seams) -> Duration {
     Duration::from_micros(seams.random.next_u64() % BUSY_PAUSE.as_micros() as u64)
 }
 
-async fn add_learner(
-    hosted: &Replica,
-    term: Term,
-    member: Option<Member>,
-    epoch: u64,
-    peers: &Peers,
-    seams: &Seams,
-) -> Ended {
-    let Some(Member { node, address }) = member else { return Ended::Failed("the plan has changed".to_owned()) };
-    match host(hosted, term, node, epoch, peers, seams).await {
-        Ok(replica) => change(hosted, term, Change::AddLearner { node, replica, address }).await,
-        Err(ended) => ended,
+impl MemberChange<'_> {
+    async fn add_learner(&self, member: Option<Member>) -> Ended {
+        let Some(Member { node, address }) = member else { return Ended::Failed("the plan has changed".to_owned()) };
+        match self.host(node).await {
+            Ok(replica) => self.make(Change::AddLearner { node, replica, address }).await,
+            Err(ended) => ended,
+        }
     }
-}
 
-/// Done if the node has another replica of the shard than its member. A node has at most one, so the member is gone for good.
-async fn confirm_loss(hosted: &Replica, term: Term, node: NodeId, epoch: u64, peers: &Peers, seams: &Seams) -> Ended {
-    let member = || hosted.group.observe()?.followers.get(&node)?.absent;
-    match host(hosted, term, node, epoch, peers, seams).await {
-        Ok(replica) if member().is_some_and(|member| member != replica) => Ended::Done,
-        Ok(_) => Ended::Busy,
-        Err(ended) => ended,
+    /// Removes the voter if its node has another replica of the shard. A node has at most one, so the member is gone for good.
+    async fn remove_lost(&self, node: NodeId, voters: BTreeSet<NodeId>, older_copies: &OlderCopies) -> Ended {
+        let member = || self.hosted.group.observe()?.followers.get(&node)?.absent;
+        match self.host(node).await {
+            Ok(replica) if member().is_some_and(|member| member != replica) => {
+                older_copies.note(node, self.seams.clock.now());
+                self.make(Change::Voters(voters)).await
+            }
+            Ok(_) => Ended::Busy,
+            Err(ended) => ended,
+        }
     }
-}
 
-/// Has the node open a replica of the shard, unless it has one, and returns its id.
-async fn host(
-    hosted: &Replica,
-    term: Term,
-    node: NodeId,
-    epoch: u64,
-    peers: &Peers,
-    seams: &Seams,
-) -> Result<ReplicaId, Ended> {
-    let request = NodeRequest::Host { shard: hosted.shard.id(), epoch, term };
-    match ask(peers, node, &request, HOST_MAX, seams).await {
-        Ok(Admission::Admitted(replica)) => Ok(replica),
-        Ok(Admission::Busy | Admission::NotPlanned) => Err(Ended::Busy),
-        Ok(Admission::Failed) => Err(Ended::Failed("the node cannot open a replica".to_owned())),
-        Err(why) => Err(Ended::Failed(why)),
+    /// Has the node open a replica of the shard, unless it has one, and returns its id.
+    async fn host(&self, node: NodeId) -> Result<ReplicaId, Ended> {
+        let request = NodeRequest::Host { shard: self.hosted.shard.id(), epoch: self.epoch, term: self.term };
+        match ask(self.peers, node, &request, HOST_MAX, self.seams).await {
+            Ok(Admission::Admitted(replica)) => Ok(replica),
+            Ok(Admission::Busy | Admission::NotPlanned) => Err(Ended::Busy),
+            Ok(Admission::Failed) => Err(Ended::Failed("the node cannot open a replica".to_owned())),
+            Err(why) => Err(Ended::Failed(why)),
+        }
     }
-}
 
-async fn change(hosted: &Replica, term: Term, change: Change) -> Ended {
-    match hosted.group.change(term, change).await {
-        Ok(()) => Ended::Done,
-        Err(error) => Ended::Failed(error.to_string()),
+    async fn make(&self, change: Change) -> Ended {
+        match self.hosted.group.change(self.term, change).await {
+            Ok(()) => Ended::Done,
+            Err(error) => Ended::Failed(error.to_string()),
+        }
     }
 }
 
@@ -475,11 +482,14 @@ async fn hand_over(hosted: &Replica, to: NodeId, peers: &Peers, seams: &Seams, m
             tracing::debug!(%shard, %to, why, "the busiest entities are not in memory where the shard goes to");
         }
     }
+
     match hand_off(&*hosted.group, &hosted.pause, to, seams).await {
         Ok(pause) => {
             metrics.hand_off_seconds.record(pause.as_secs_f64());
             let pause_millis = pause.as_secs_f64() * 1000.0;
             tracing::info!(%shard, %to, pause_millis, "shard handed off");
+
+            // The step keeps its place meanwhile, which delays the next hand-off.
             seams.spawner.sleep((pause * REST_FACTOR).min(REST_MAX)).await;
             Ended::Done
         }

@@ -219,15 +219,19 @@ pub(super) fn next(view: &View<'_>) -> Next {
     if !view.is_committed {
         return Next::Wait(Obstacle::Committing);
     }
+
     let planned: BTreeSet<NodeId> = view.planned.iter().copied().collect();
     if planned.is_empty() {
         return Next::Settled;
     }
+
     let unwanted =
         |node: &&NodeId| !planned.contains(node) || view.silent(**node) >= GIVEN_UP_AFTER.at(view.round_trip);
     if let Some(learner) = view.learners.iter().find(unwanted) {
         return Next::Do(Step::RemoveLearner(*learner));
     }
+
+    // A node that stops, cannot run commands or is not planned gives the shard away before it does anything else.
     let surplus: BTreeSet<NodeId> = voters.difference(&planned).copied().collect();
     let planned_voters = view.planned.iter().filter(|node| voters.contains(node));
     if view.is_stopping {
@@ -243,6 +247,9 @@ pub(super) fn next(view: &View<'_>) -> Next {
     if let (true, Some(node)) = (surplus.contains(&view.this), view.taker(planned_voters).filter(is_due)) {
         return Next::Do(Step::HandOff(node));
     }
+
+    // The remaining steps change the members or split the shard, which must wait until the last split is complete (rule
+    // S6).
     if view.is_held {
         return Next::Wait(Obstacle::Held);
     }
@@ -252,6 +259,8 @@ pub(super) fn next(view: &View<'_>) -> Next {
     if view.may_split && view.split_obstacle().is_none() {
         return Next::Do(Step::Split);
     }
+
+    // Replicas are added before others are removed, so that the shard never has fewer than planned.
     let missing: Vec<NodeId> = view.planned.iter().filter(|node| !voters.contains(node)).copied().collect();
     if !missing.is_empty() {
         return view.bring_in(voters, &surplus, &missing);
@@ -327,6 +336,7 @@ impl View<'_> {
         if !self.is_committed {
             return Next::Wait(Obstacle::Committing);
         }
+
         let planned = self.planned.iter().filter(|node| newest.contains(node));
         match self.taker(planned.chain(newest)) {
             Some(node) => Next::Do(Step::HandOff(node)),
@@ -354,6 +364,7 @@ impl View<'_> {
                 |node: &NodeId| is_better(node) && !self.building.contains(node) && !self.regions.is_disputed();
             let is_worse = |node: &NodeId| self.unable.contains(node) && !self.unable.contains(&self.this);
             let stand_in = || self.taker(voters.iter()).filter(|node| may_stand_in(node) && !is_worse(node));
+
             return match self.may_take(owner) {
                 true if is_worse(&owner) => Next::Wait(Obstacle::Unable(owner)),
                 // Every request pays for an owner in the wrong region, so its return does not wait for copies.

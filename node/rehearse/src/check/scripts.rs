@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use berth_node_entity::Timestamp;
 use berth_node_entity::erased::State;
 use berth_node_entity::script::ScriptKind;
-use berth_node_shard::executor::scripts::migration_step::{SLICE_BYTES, SLICE_EVENTS, Step};
+use berth_node_shard::executor::migration_step::{SLICE_BYTES, SLICE_EVENTS, Step};
 use berth_shared::key::EntityKey;
 use berth_shared::schema::Forms;
 

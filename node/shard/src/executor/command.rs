@@ -4,18 +4,20 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
 
 use berth_node_entity::access::Audience;
 use berth_node_entity::erased::{self, Kind};
 use berth_node_entity::family;
 use berth_node_entity::script::ScriptKind;
+use berth_node_entity::violations::Violation;
 use berth_node_storage::record::{Fingerprint, KeyOrigin, Outcome, Received, RequestKey, Scope, Status};
 use berth_shared::caller::{Claims, Roles};
 use berth_shared::ids::{RequestId, Version};
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::protocol::access::FORBIDDEN;
-use berth_shared::protocol::message::{Executed, Precondition, ReadPosition, Refusal, Response};
+use berth_shared::protocol::message::{self, Executed, Precondition, ReadPosition, Refusal, Response};
 use berth_shared::protocol::sequence::Number;
 use berth_shared::protocol::shedding::Shed;
 use berth_shared::replicated;
@@ -94,7 +96,7 @@ pub struct Sequence {
 
 impl Command {
     /// A command that no client has sent. `id` is its request id, and the scope of its key.
-    pub(super) fn without_client(
+    pub fn without_client(
         key: EntityKey,
         kind: Arc<dyn Kind>,
         action: Action,
@@ -148,6 +150,11 @@ impl Command {
 
     pub(super) fn received(&self) -> Option<Received> {
         self.internal.as_ref()?.received()
+    }
+
+    /// The key of the agenda's row that the command settles.
+    pub(super) fn settles(&self) -> Option<&Bytes> {
+        self.internal.as_ref()?.settles()
     }
 
     pub(super) fn may_erase(&self) -> bool {
@@ -249,12 +256,12 @@ pub(super) fn internal_key(id: u128) -> RequestKey {
 }
 
 /// A refusal by the node, before any decision.
-pub(super) fn refusal(code: Code, detail: &str) -> Refusal<'_> {
+pub fn refusal(code: Code, detail: &str) -> Refusal<'_> {
     Refusal { code, detail, reason: None, current_version: None, replayed: false, seen: None, violations: Vec::new() }
 }
 
 /// The operation that a command requests.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum Action {
     /// One of the kind's own commands.
     Run(erased::Command),
@@ -283,7 +290,7 @@ pub enum Action {
     /// A command whose body was not read, because it has hung or crashed a node. Only an earlier attempt can give it an outcome.
     Penalized(Ruling),
     /// A command whose body does not fit its kind. It gets the outcome of an earlier attempt if there is one, and is never decided.
-    Invalid { detail: String, violations: Vec<berth_node_entity::violations::Violation> },
+    Invalid { detail: String, violations: Vec<Violation> },
     /// Likewise, for a command that the kind lacks. An earlier release may have had it.
     Unknown(String),
 }
@@ -305,6 +312,15 @@ pub struct Answer {
 impl Answer {
     pub fn new(send: impl FnOnce(Response<'_>) + Send + 'static) -> Self {
         Self::with_state_version(|response, _| send(response))
+    }
+
+    /// An answer for a task of this node, which receives what `read` makes of the response.
+    pub fn awaited<T: Send + 'static>(
+        read: impl FnOnce(Response<'_>) -> T + Send + 'static,
+    ) -> (Self, oneshot::Receiver<T>) {
+        let (sender, receiver) = oneshot::channel();
+        // The task may have stopped waiting.
+        (Self::new(move |response| drop(sender.send(read(response)))), receiver)
     }
 
     /// `send` also gets the state version of the state in the response. A script kind's state always has one.
@@ -415,13 +431,19 @@ impl Answer {
     }
 
     /// Tells the gateway to ask the shard's owner. This attempt has applied nothing.
-    pub(super) fn refuse_as_not_owner(self) {
+    pub fn refuse_as_not_owner(self) {
         self.send(Response::WrongOwner { owner: None });
     }
 
     /// Refuses a command before any decision: it was not applied.
     pub fn refuse(self, code: Code, detail: &str) {
         self.refuse_at(code, detail, None, None);
+    }
+
+    /// Likewise, because of these errors in its body.
+    pub fn refuse_body(self, code: Code, detail: &str, violations: &[Violation]) {
+        let places = violations.iter().map(|Violation { pointer, detail }| message::Violation { pointer, detail });
+        self.send(Response::Refused(Refusal { violations: places.collect(), ..refusal(code, detail) }));
     }
 
     /// With `seen`, the refusal counts as the entity's own, so a gateway delivers it instead of trying again.

@@ -105,9 +105,11 @@ pub(super) fn refusal_by_version(
     if view.version == 0 && matches!(command.action, Action::Delete | Action::Erase) {
         return Some(Verdict::refused(view, Status::NotFound, "the entity has no events", ""));
     }
+
     if let Some(detail) = unmet(&command.precondition, view) {
         return Some(Verdict::refused(view, Status::VersionMismatch, detail, ""));
     }
+
     let rejected = (view.deleted && command.is_run()).then(retired)??;
     Some(Verdict::rejected(view, rejected))
 }

@@ -12,30 +12,25 @@ use berth_shared::problem::Code;
 use berth_shared::protocol::access::WOULD_CREATE;
 use berth_shared::replicated;
 
-use super::agenda::calls;
 use super::agenda::chains::Chains;
 use super::agenda::effects::{self, Effects};
-use super::agenda::internal::check_internal;
-use super::agenda::lifecycle::{add_reactions, check_lifecycle_version, report_start, verdict_without_kind};
-use super::agenda::limits::check_limit;
+use super::agenda::{calls, internal, lifecycle, limits};
 use super::ahead::{Computed, Place, Scripted};
 use super::basis::Basis;
 use super::command::{Action, Command};
 use super::decide::decide;
 use super::failures::script_failed;
 use super::family::grouping::RecordGroup;
-use super::family::guards::check_waiting;
+use super::family::guards;
 use super::family::kin::Kin;
 use super::family::relatives::{add_witnesses, check_family_version, decide_with_kin};
-use super::forgetting::{erase_forgotten, opening};
 use super::loading::Loaded;
 use super::queue::CommandQueue;
 use super::replicated::origin_for;
-use super::reporting::{LINKING_MAX, link_timer};
 use super::scripts::migrating::Replays;
-use super::stops::fate_of;
 use super::undecided::{Missing, Stop, Undecided};
 use super::verdict::{PlannedRecord, Timers, Verdict, View};
+use super::{forgetting, reporting, stops};
 use crate::metrics::Batches;
 
 pub(super) struct Decider {
@@ -58,7 +53,7 @@ pub(super) struct Decision {
 
 impl Decider {
     pub(super) fn new(batches: Batches, chains: Arc<Chains>) -> Self {
-        Self { batches, chains, linking: Arc::new(Semaphore::new(LINKING_MAX)) }
+        Self { batches, chains, linking: Arc::new(Semaphore::new(reporting::LINKING_MAX)) }
     }
 
     /// `computed` has the results of the command's scripts. If a relative must be migrated first, that is added to `queue`.
@@ -71,7 +66,7 @@ impl Decider {
         replays: &Replays,
         queue: &mut CommandQueue,
     ) -> Result<Decision, Undecided> {
-        check_internal(basis, command, loaded)?;
+        internal::check_internal(basis, command, loaded)?;
         if let Action::Invalid { detail, .. } = &command.action {
             return Err(Undecided::Invalid(detail.clone()));
         }
@@ -88,27 +83,29 @@ impl Decider {
         // The background pass would repeat a migration for ever after any other code.
         let code = if command.is_migration() { Code::Internal } else { Code::Unavailable };
         let view = view.map_err(|detail| Undecided::Failed(code, detail))?;
-        link_timer(basis, &self.linking, command, view.version);
+        reporting::link_timer(basis, &self.linking, command, view.version);
 
+        // A job has computed the verdict of a script. For a kind in Rust, `decide` runs now.
         let kept_micros = basis.kept_time(&view, command, loaded);
         let mut time_micros = basis.next_time();
         let (place, has_queried) = computed.as_mut().map_or((None, false), |it| (it.place.take(), it.has_queried));
-        let (mut verdict, timers) =
-            if basis.families.needs_job(command) && !matches!(command.action, Action::PassTime(_)) {
-                let scripted = script_verdict(basis, &view, command, computed, time_micros);
-                let (verdict, timers) = scripted.map_err(|stop| fate_of(stop, command, basis, replays, queue))?;
-                (verdict, Some(timers))
-            } else {
-                let verdict = direct_verdict(basis, &view, command, time_micros, origin, loaded);
-                (verdict.map_err(|stop| fate_of(stop, command, basis, replays, queue))?, None)
-            };
+        let (mut verdict, timers) = if basis.families.needs_job(command)
+            && !matches!(command.action, Action::PassTime(_))
+        {
+            let scripted = script_verdict(basis, &view, command, computed, time_micros);
+            let (verdict, timers) = scripted.map_err(|stop| stops::fate_of(stop, command, basis, replays, queue))?;
+            (verdict, Some(timers))
+        } else {
+            let verdict = direct_verdict(basis, &view, command, time_micros, origin, loaded);
+            (verdict.map_err(|stop| stops::fate_of(stop, command, basis, replays, queue))?, None)
+        };
 
         // Each of these checks may hold up the command, or turn its verdict into a refusal.
-        erase_forgotten(basis, &view, command, &mut verdict)?;
+        forgetting::erase_forgotten(basis, &view, command, &mut verdict)?;
         command.check_undeletion(&view, &verdict, &basis.shard)?;
         calls::check_unswept_result(basis, &view, command, &verdict)?;
         check_family_version(basis, command, &verdict)?;
-        check_waiting(basis, &view, command, &verdict)?;
+        guards::check_waiting(basis, &view, command, &verdict)?;
         let mut relatives = std::mem::take(&mut verdict.relatives);
         if has_queried {
             add_witnesses(basis, command, &mut relatives)?;
@@ -120,8 +117,9 @@ impl Decider {
         if creates && command.client.as_ref().is_some_and(|client| client.no_creation) {
             return Err(Undecided::Refused(Code::NotFound, WOULD_CREATE));
         }
-        check_lifecycle_version(basis, command, &verdict)?;
+        lifecycle::check_lifecycle_version(basis, command, &verdict)?;
 
+        // Relatives that the decision has changed or read get records too.
         let mut group = RecordGroup::default();
         if !relatives.is_empty() {
             group = RecordGroup::of(basis, &view, command, &mut verdict, relatives)?;
@@ -143,12 +141,12 @@ impl Decider {
         if let Some(agenda) = &agenda {
             effects::check_room(&basis.shard, command, &agenda.rows)?;
         }
-        check_limit(basis, &self.batches, command, &verdict)?;
+        limits::check_limit(basis, &self.batches, command, &verdict)?;
         effects::report_unheard(&self.batches, command, &verdict);
-        report_start(&view, command, &verdict);
+        lifecycle::report_start(&view, command, &verdict);
 
         let base_version = basis.version_before(&view, &command.key, &verdict);
-        let opening = opening(basis, &view, command, &verdict, base_version)?;
+        let opening = forgetting::opening(basis, &view, command, &verdict, base_version)?;
         let own = PlannedRecord { verdict, base_version, opening, time_micros, agenda };
         Ok(Decision { own, group, place, has_queried, kept_micros })
     }
@@ -182,7 +180,7 @@ fn direct_verdict(
     let mut kin = Kin::new(&basis.families.registry, &source, false, basis.present(time_micros));
     if let Some(mut verdict) = kin.expiry_verdict(view, command)? {
         command.set_expiring();
-        add_reactions(basis, view, command, &mut verdict)?;
+        lifecycle::add_reactions(basis, view, command, &mut verdict)?;
         return Ok(verdict);
     }
 
@@ -194,7 +192,9 @@ fn direct_verdict(
         return Err(Undecided::Refused(Code::InvalidRequest, detail).into());
     }
 
-    if let Some(verdict) = verdict_without_kind(&basis.shard, &mut basis.speculation.wanted_since, view, command)? {
+    if let Some(verdict) =
+        lifecycle::verdict_without_kind(&basis.shard, &mut basis.speculation.wanted_since, view, command)?
+    {
         return Ok(verdict);
     }
 
@@ -213,7 +213,7 @@ fn direct_verdict(
         },
     };
 
-    add_reactions(basis, view, command, &mut verdict)?;
+    lifecycle::add_reactions(basis, view, command, &mut verdict)?;
     Ok(verdict)
 }
 
@@ -230,7 +230,9 @@ fn script_verdict(
     if let Some(Computed { result: Err(Stop::Expired(expired)), .. }) = &computed {
         return Err(Stop::Expired(expired.clone()));
     }
-    if let Some(verdict) = verdict_without_kind(&basis.shard, &mut basis.speculation.wanted_since, view, command)? {
+    if let Some(verdict) =
+        lifecycle::verdict_without_kind(&basis.shard, &mut basis.speculation.wanted_since, view, command)?
+    {
         return Ok((verdict, Timers::default()));
     }
 
@@ -250,6 +252,60 @@ fn script_verdict(
     } else if command.is_timer() {
         effects::ring(&basis.shard, due, timers.expiry.before, command, time_micros)?;
     }
-    add_reactions(basis, view, command, &mut verdict)?;
+    lifecycle::add_reactions(basis, view, command, &mut verdict)?;
     Ok((verdict, timers))
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_node_entity::Registry;
+    use berth_node_storage::disk::SimulatedDisk;
+    use berth_node_storage::store::{self, Store};
+    use berth_shared::cluster_version::{ClusterVersion, Committed};
+    use berth_shared::ids::{ClusterId, ShardId};
+    use berth_shared::seam::Seams;
+    use berth_shared::telemetry::Metrics;
+
+    use super::*;
+    use crate::Shard;
+    use crate::executor::batching::Batcher;
+    use crate::executor::command::Answer;
+    use crate::executor::family::last_states::LastStates;
+    use crate::executor::loading::Loader;
+    use crate::executor::speculation::BatchNumber;
+    use crate::state::residency::Residency;
+
+    /// The stages run here without an executor or a group.
+    #[tokio::test(start_paused = true)]
+    async fn decisions_see_changes_only_once_batched() {
+        let (seams, registry) = (Seams::simulated(1), Arc::new(Registry::built_in()));
+        let journal: store::JournalFlushed = Arc::new(|| Box::pin(std::future::ready(Ok(()))));
+        let store = Store::open(&SimulatedDisk::new(), journal, store::Config::default(), seams.clone()).await.unwrap();
+        let shard =
+            Shard::open(ShardId(0), 1, registry.clone(), store, Residency::new(1 << 20), seams.clone()).unwrap();
+        let add = |id| {
+            let (key, kind) = (EntityKey::new("counter", "a").unwrap(), registry.get("counter").unwrap().clone());
+            let action = Action::Run(kind.decode("add", b"{}").unwrap());
+            Command::without_client(key, kind, action, id, seams.clock.now(), Answer::new(|_| {}))
+        };
+
+        let mut basis = Basis::new(shard.clone(), seams.clone(), Committed::new(ClusterVersion::NEWEST));
+        let mut queue = CommandQueue::new();
+        queue.arrive([add(1)]);
+        let mut loader = Loader::new(shard.clone(), ClusterId(1));
+        let loaded = loader.load(&mut queue, 1, &mut basis.speculation, &basis.families).await.unwrap();
+
+        let decider = Decider::new(Batches::new(&Metrics::new(&[]).unwrap()), Arc::default());
+        let replays = Replays::new(tokio::sync::mpsc::channel(1).0.downgrade(), Arc::default());
+        let mut decide =
+            |basis: &mut Basis, id| decider.decide(&mut add(id), None, basis, &loaded, &replays, &mut queue);
+
+        let (dropped, kept) = (decide(&mut basis, 1).unwrap(), decide(&mut basis, 2).unwrap());
+        assert_eq!((dropped.own.version(), kept.own.version()), (1, 1));
+
+        let mut batcher = Batcher::new(BatchNumber(1));
+        batcher.add(add(2), kept, &mut basis, &mut LastStates::new(shard, seams.clone(), Arc::default()));
+        assert_eq!(decide(&mut basis, 3).unwrap().own.version(), 2);
+        assert_eq!(batcher.finish().records.len(), 1);
+    }
 }

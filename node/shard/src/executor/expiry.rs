@@ -159,15 +159,10 @@ pub(super) fn deletion(shard: &Arc<Shard>, key: &EntityKey, answer: Answer) -> O
 
 impl Expirer for mpsc::WeakSender<Queued> {
     fn expire(&self, shard: &Arc<Shard>, key: &EntityKey) -> Option<oneshot::Receiver<Expiring>> {
-        let (sender, done) = oneshot::channel();
-        let answer = Answer::new(move |response| {
-            let expiring = match response {
-                Response::Executed(_) => Expiring::Done,
-                Response::Refused(refusal) if refusal.reason == Some(NOT_DELETABLE) => Expiring::HeldBack,
-                _ => Expiring::Failed,
-            };
-            // The reader may have stopped waiting.
-            let _ = sender.send(expiring);
+        let (answer, done) = Answer::awaited(|response| match response {
+            Response::Executed(_) => Expiring::Done,
+            Response::Refused(refusal) if refusal.reason == Some(NOT_DELETABLE) => Expiring::HeldBack,
+            _ => Expiring::Failed,
         });
         self.upgrade()?.try_send(deletion(shard, key, answer)?.into()).ok().map(|()| done)
     }

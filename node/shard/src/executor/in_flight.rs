@@ -98,6 +98,7 @@ impl InFlight {
                         | Verdict::WrongShard => again.extend(decided.into_queued()),
                     }
                 }
+
                 // The executor learns of it first. Otherwise a caller who repeats an answered request would be told that it is
                 // still running.
                 let is_whole = applied.verdicts.iter().all(|verdict| *verdict == Verdict::Applied);

@@ -5,9 +5,8 @@
 use berth_node_entity::erased;
 use berth_shared::ids::Term;
 use berth_shared::problem::Code;
-use berth_shared::protocol::message::{Refusal, Response, Violation};
 
-use super::command::{Action, Command, refusal};
+use super::command::{Action, Command};
 use super::undecided::Stop;
 use crate::group::Group;
 
@@ -37,8 +36,7 @@ impl Command {
             return None;
         }
 
-        let places = violations.iter().map(|found| Violation { pointer: &found.pointer, detail: &found.detail });
-        self.answer.send(Response::Refused(Refusal { violations: places.collect(), ..refusal(code, detail) }));
+        self.answer.refuse_body(code, detail, violations);
         None
     }
 }

@@ -12,7 +12,7 @@ use berth_shared::seam::{BootInstant, direct};
 use super::agenda::backlogging::{backlog_rows, joins_backlog};
 use super::agenda::costs::Meter;
 use super::agenda::internal::{
-    DELAYED_TIMER_MICROS, FAILED_TIMER_MICROS, check_internal, discarded, refuse_finally, reject_invalid, to_store,
+    DELAYED_TIMER_MICROS, FAILED_TIMER_MICROS, check_internal, discard, refuse_finally, to_store,
 };
 use super::agenda::{calls, effects};
 use super::ahead::Computed;
@@ -25,11 +25,9 @@ use super::family::latecomers::read_tombstone;
 use super::family::relatives::{NOT_YET, unindexed_detail};
 use super::loading::Loaded;
 use super::queued::{AgendaCommand, Queued};
-use super::replicated::erasure_before;
-use super::reporting::note_loading;
 use super::scripts::migrating::version_to_replay;
 use super::undecided::{Missing, OUT_OF_ORDER, Undecided};
-use super::{Executor, expiry, scripts, timing};
+use super::{Executor, expiry, replicated, reporting, scripts, timing};
 use crate::state::agenda;
 
 /// Limit on the entities that are loaded one by one while a batch is filled. It lets the first command have all its relatives.
@@ -60,7 +58,7 @@ impl Executor {
             Ok(loaded) => loaded,
             Err(error) => return self.refuse_unread(count, &error),
         };
-        note_loading(&self.basis.shard, &self.queue, count, began);
+        reporting::note_loading(&self.basis.shard, &self.queue, count, began);
         direct::before_long_work().await;
 
         if *self.leading.borrow() != Some(term) {
@@ -129,6 +127,10 @@ impl Executor {
                     let rows = backlog_rows(&mut self.basis, &queued, &round.loaded);
                     self.conclude(queued, rows.map_or_else(|other| other, Undecided::Rows), round);
                 }
+                // A message that arrives has no key to look up. Its number shows whether it is new.
+                Some(queued) if queued.received().is_some_and(|received| !self.basis.is_next_message(received)) => {
+                    queued.into_answer().refuse(Code::InProgress, OUT_OF_ORDER);
+                }
                 Some(Queued::Entity(command)) => self.decide_entity(command, round),
                 Some(Queued::Agenda(command)) => self.decide_agenda(command, round),
                 None => {}
@@ -145,7 +147,7 @@ impl Executor {
             match missing {
                 Missing::Entity(key) => match round.loaded.add_missing(shard, key).await {
                     Ok(()) => {
-                        note_loading(shard, &self.queue, 1, began);
+                        reporting::note_loading(shard, &self.queue, 1, began);
                         count += 1;
                     }
                     Err(error) => self.refuse_unread(1, &error),
@@ -167,7 +169,7 @@ impl Executor {
 
     /// Concludes the next command, which has waited for the store since `began`.
     fn conclude_next(&mut self, fate: Undecided, began: BootInstant, round: &mut Round) {
-        note_loading(&self.basis.shard, &self.queue, 1, began);
+        reporting::note_loading(&self.basis.shard, &self.queue, 1, began);
         if let Some(queued) = self.queue.take_next() {
             self.conclude(queued, fate, round);
         }
@@ -229,20 +231,13 @@ impl Executor {
         }
     }
 
-    /// Returns the command, unless it repeats an earlier one, or must wait to tell.
+    /// Returns the command, unless it repeats an earlier request, or must wait to tell.
     fn keep_new(&mut self, command: Command, round: &Round) -> Option<Command> {
-        match command.received() {
-            // A message that arrives has no key to look up. Its number shows whether it is new.
-            Some(received) if self.basis.is_next_message(received) => Some(command),
-            Some(_) => {
-                command.answer.refuse(Code::InProgress, OUT_OF_ORDER);
-                None
-            }
-            None => {
-                let command = self.senders.wait_for_sender(command, &*self.basis.seams.clock)?;
-                self.retries.keep_new(round.term, command, &mut self.basis, &round.loaded, &mut self.queue)
-            }
+        if command.received().is_some() {
+            return Some(command);
         }
+        let command = self.senders.wait_for_sender(command, &*self.basis.seams.clock)?;
+        self.retries.keep_new(round.term, command, &mut self.basis, &round.loaded, &mut self.queue)
     }
 
     /// True if the command may create its entity, and the gateway wants to charge its caller before it is decided. A decision that
@@ -261,7 +256,7 @@ impl Executor {
         migration: Option<Computed>,
         round: &mut Round,
     ) -> Result<(), Undecided> {
-        if let Some(mut erasure) = erasure_before(&self.basis, command, &round.loaded) {
+        if let Some(mut erasure) = replicated::erasure_before(&self.basis, command, &round.loaded) {
             let (basis, queue) = (&mut self.basis, &mut self.queue);
             let decision = self.decider.decide(&mut erasure, None, basis, &round.loaded, &self.replays, queue)?;
             self.record(erasure, decision, round);
@@ -289,12 +284,8 @@ impl Executor {
     }
 
     fn decide_agenda(&mut self, command: AgendaCommand, round: &mut Round) {
-        match command.internal.received() {
-            Some(received) if !self.basis.is_next_message(received) => {
-                return command.answer.refuse(Code::InProgress, OUT_OF_ORDER);
-            }
-            None if self.basis.seams.clock.now() > command.deadline => return command.answer.expire(),
-            _ => {}
+        if command.internal.received().is_none() && self.basis.seams.clock.now() > command.deadline {
+            return command.answer.expire();
         }
 
         let fate = self.agenda.decide(round.term, &command.internal, &self.basis, &round.loaded, &mut self.pipeline);
@@ -310,14 +301,12 @@ impl Executor {
         let (rows, time_micros) = match undecided {
             Undecided::Rows(rows) => (rows, basis.next_time()),
             Undecided::Discarded => {
-                queued
-                    .internal()
-                    .into_iter()
-                    .for_each(|internal| calls::report_discarded(basis, &self.batches, internal));
-                let time_micros = basis.next_time();
-                (discarded(basis, &queued, "failed", None, time_micros).unwrap_or_default(), time_micros)
+                if let Some(internal) = queued.internal() {
+                    calls::report_discarded(basis, &self.batches, internal);
+                }
+                discard(basis, &queued, None)
             }
-            Undecided::Invalid(detail) => reject_invalid(basis, &queued, detail),
+            Undecided::Invalid(detail) => discard(basis, &queued, Some(detail)),
             Undecided::Postponed(at_micros) => {
                 let time_micros = basis.next_time();
                 let row = queued.internal().and_then(|internal| {

@@ -134,6 +134,7 @@ impl Speculation {
             self.set_view(batch, command.key.clone(), view);
         }
         self.receive(batch, command.received());
+
         let request = &command.request;
         let running = Running { fingerprint: request.fingerprint, request_id: command.request_id, joined: Vec::new() };
         self.running.insert(request.scope, running);
@@ -168,6 +169,8 @@ impl Speculation {
         self.received.retain(|_, (last, _)| *last != batch);
         self.rows.retain(|_, (last, _)| *last != batch);
         self.erasures.retain(|_, (last, _)| *last != batch);
+
+        // An entity that a later batch changes too stays ahead of the machine.
         let mut joined = Vec::new();
         for (scope, key) in self.keys.remove(&batch).unwrap_or_default() {
             if let Some(running) = self.running.remove(&scope) {
@@ -177,6 +180,7 @@ impl Speculation {
                 self.ahead.remove(&key);
             }
         }
+
         self.prune_queried();
         joined
     }

@@ -44,16 +44,22 @@ pub async fn hand_off(group: &dyn Group, pause: &Pause, to: NodeId, seams: &Seam
     let observed = group.observe().ok_or(Error::NotOwner)?;
     check(&observed, to, seams)?;
     let term = observed.term;
+
+    // New commands wait from here on, and those in flight are answered. So no caller is left with an unknown outcome.
     let begun = seams.clock.now();
     let left = || seams.time(PREPARATION_MAX).saturating_sub(seams.clock.now().since(begun));
     let paused = seams.spawner.timeout(left(), pause.begin()).await.ok_or(Error::NotSettled)?;
     let paused = paused.ok_or(Error::NotOwner)?;
+
+    // The log no longer grows. Its target needs all of it, or the other voters could refuse to elect it.
     match seams.spawner.timeout(left(), group.reach(term, to)).await {
         _ if planted::is(Bug::SkipCatchUp) => {}
         Some(true) => {}
         Some(false) if group.term() != Some(term) => return Err(Error::NotOwner),
         Some(false) | None => return Err(Error::NotReached(to)),
     }
+
+    // Once the pause ends, the waiting commands get `WrongOwner`, or are decided here if the transfer has failed.
     let taken = group.transfer(to).await;
     let pause = seams.clock.now().since(begun);
     drop(paused);
@@ -71,6 +77,7 @@ fn check(observed: &Observed, to: NodeId, seams: &Seams) -> Result<(), Error> {
     if follower.answered.is_none_or(|answered| seams.clock.now().since(answered) > seams.time(ANSWERED_MAX)) {
         return Err(Error::Silent(to));
     }
+
     match observed.behind(to).unwrap_or(u64::MAX) {
         _ if planted::is(Bug::SkipCatchUp) => Ok(()),
         behind if behind <= seams.round_trip.get().extend_lag(BEHIND_MAX) => Ok(()),

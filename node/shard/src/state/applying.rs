@@ -62,11 +62,15 @@ impl Shard {
 
     pub(crate) async fn apply_records(&self, log_id: LogId, batch: &Arc<Batch>) -> io::Result<Applied> {
         self.store.room().await.map_err(io::Error::other)?;
+
         let (applied, have_filters_grown, unsnapshotted) = {
             let _kinds = self.prepare_deployment(batch).await;
             let _turn = self.prepare_derived(batch).await.map_err(io::Error::other)?;
             let mut read = Read::default();
             let mut lookup = self.machine().lookup(batch);
+
+            // The machine cannot wait for a read under its lock. So it says what it misses, and is asked again once
+            // that is read.
             loop {
                 let missing = {
                     let (mut machine, tick) = (self.machine(), self.state.residency.tick());
@@ -84,11 +88,14 @@ impl Shard {
                     }
                     missing
                 };
+
                 // Boxed, so that the future of an entry that needs no read stays small.
                 let reading = Box::pin(self.read_missing(missing, std::mem::take(&mut lookup), &mut read));
                 reading.await.map_err(io::Error::other)?;
             }
         };
+
+        // The batch is applied. What follows frees memory, and wakes those who wait for it.
         self.work.count_records(batch.records().len());
         self.forget_erased(batch);
         self.drop_reports_of_forgotten(batch);
@@ -96,6 +103,7 @@ impl Shard {
             self.state.residency.fit_filters();
         }
         self.state.residency.enforce();
+
         let mut agendas = batch.records().iter().filter_map(|record| record.agenda.as_ref());
         if agendas.any(|agenda| agenda.received.is_some() || !agenda.rows.iter().all(AgendaChange::is_sequence)) {
             self.state.agenda_changed.notify_waiters();
@@ -106,6 +114,7 @@ impl Shard {
             let changed = batch.records().iter().filter(|record| !record.events.is_empty());
             self.state.waiting.applied(log_id.index, changed.map(|record| &record.key));
         }
+
         if !unsnapshotted.is_empty() {
             Box::pin(self.snapshot_heads(unsnapshotted)).await?;
         }
@@ -142,6 +151,7 @@ impl Shard {
             };
             self.read_store(heads).await
         };
+
         let (states, heads, on_disk) = try_join3(self.load_here(states), heads, self.keys(lookup)).await?;
         read.states.extend(states);
         read.heads.extend(heads);
@@ -154,6 +164,7 @@ impl Shard {
         for keys in keys.chunks(SNAPSHOTS_AT_ONCE) {
             self.store.room().await.map_err(io::Error::other)?;
             let states = self.load_here(keys.to_vec()).await.map_err(io::Error::other)?;
+
             let (mut machine, tick) = (self.machine(), self.state.residency.tick());
             Read { states, ..Read::default() }.restore(&mut machine, tick);
             let changes = machine.take_due_snapshots(keys.to_vec(), tick);
@@ -168,23 +179,24 @@ impl Shard {
     }
 
     pub async fn apply_blank(&self, log_id: LogId) -> io::Result<()> {
-        self.store.room().await.map_err(io::Error::other)?;
-        {
-            let mut machine = self.machine();
-            let changes = machine.apply_blank(log_id);
-            self.write_to_store(changes)?;
-        }
-        self.state.waiting.applied(log_id.index, std::iter::empty());
-        Ok(())
+        self.apply_without_records(log_id, |machine| machine.apply_blank(log_id)).await
     }
 
     pub async fn apply_membership(&self, log_id: LogId, membership: Bytes) -> io::Result<()> {
+        self.apply_without_records(log_id, |machine| machine.apply_membership(log_id, membership)).await
+    }
+
+    async fn apply_without_records(
+        &self,
+        log_id: LogId,
+        apply: impl FnOnce(&mut Machine) -> Changes,
+    ) -> io::Result<()> {
         self.store.room().await.map_err(io::Error::other)?;
         {
             let mut machine = self.machine();
-            let changes = machine.apply_membership(log_id, membership);
-            self.write_to_store(changes)?;
+            self.write_to_store(apply(&mut machine))?;
         }
+
         self.state.waiting.applied(log_id.index, std::iter::empty());
         Ok(())
     }

@@ -11,7 +11,7 @@ use berth_node_storage::store::StoredEvent;
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Mark {
+struct DroppedResultMark {
     drops_result: bool,
 }
 
@@ -20,18 +20,18 @@ struct Marked<'a> {
     #[serde(flatten)]
     fields: Fields<'a>,
     #[serde(flatten)]
-    mark: Mark,
+    mark: DroppedResultMark,
 }
 
 /// Adds the mark to the metadata of a deletion.
 pub(crate) fn mark(unmarked: &[u8]) -> Bytes {
-    let marked = Marked { fields: metadata::decode(unmarked), mark: Mark { drops_result: true } };
+    let marked = Marked { fields: metadata::decode(unmarked), mark: DroppedResultMark { drops_result: true } };
     // Texts always encode.
     serde_json::to_vec(&marked).unwrap_or_default().into()
 }
 
 pub(crate) fn is_marked(tombstone: &StoredEvent) -> bool {
-    serde_json::from_slice::<Mark>(&tombstone.metadata).is_ok_and(|mark| mark.drops_result)
+    serde_json::from_slice::<DroppedResultMark>(&tombstone.metadata).is_ok_and(|mark| mark.drops_result)
 }
 
 #[cfg(test)]

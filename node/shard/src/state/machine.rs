@@ -204,6 +204,7 @@ impl Machine {
         mut on_disk: HashSet<Scope>,
         tick: u64,
     ) -> (Applied, Changes) {
+        // The owner has computed the resulting states when it decided. Other replicas fold the events.
         let mut after = match self.expected.front() {
             Some((expected, _)) if Arc::ptr_eq(expected, batch) => self.expected.pop_front().map(|(_, after)| after),
             _ => {
@@ -211,6 +212,7 @@ impl Machine {
                 None
             }
         };
+
         on_disk.reserve(batch.records().len().saturating_sub(1));
         let mut verdicts = SmallVec::with_capacity(batch.records().len());
         let mut entities: Vec<EntityChange> = Vec::with_capacity(batch.records().len());
@@ -218,7 +220,9 @@ impl Machine {
         let mut rows: Vec<AgendaChange> = Vec::from_iter(self.pass_gap(log_id, batch, &mut key_rows));
         let mut time = self.head.shard_time_micros;
         let mut verdict = Verdict::Applied;
+
         for (position, record) in batch.records().iter().enumerate() {
+            // A joined record shares the verdict of its group.
             if record.is_joined {
                 self.has_had_groups = true;
             } else {
@@ -230,6 +234,7 @@ impl Machine {
                 self.expected.clear();
                 continue;
             }
+
             time = time.max(record.time_micros);
             let known = after.as_mut().and_then(|after| after.get_mut(position)).and_then(Option::take);
             if !record.events.is_empty() {
@@ -239,6 +244,8 @@ impl Machine {
             if record.erases() {
                 key_rows.extend(self.window.segments.erase_replies(&record.key, record.version()));
             }
+
+            // The outcome is stored under its idempotency key, so that any later owner can answer a retry.
             match batch.keys() {
                 _ if !record.has_key() => {}
                 Keys::InMemory => outcomes.push(self.remember(log_id, position, record)),
@@ -250,9 +257,11 @@ impl Machine {
                     self.remember_on_disk(record, time, &mut key_rows);
                 }
             }
+
             self.change_agenda(record, &mut rows);
             self.head.content_hash = self.head.content_hash.wrapping_add(content_hash(record));
         }
+
         if let Some(incarnation) = batch.incarnation() {
             self.begin_incarnation(log_id, batch.decision_term(), incarnation);
         }
@@ -260,9 +269,12 @@ impl Machine {
         if verdict == Verdict::Applied {
             self.forget(batch, &mut entities);
         }
+
+        // Keys expire by the shard's time, so all replicas forget them at the same entry.
         let expired = self.window.expire(time);
         self.window.segments.finish(time, &mut key_rows);
         self.advance(log_id);
+
         let applied = Applied { log_id, incarnation: self.head.incarnation, verdicts };
         self.derived.derive(log_id.index, &entities, &mut self.entities);
         let mut changes = self.changes(entities, outcomes, expired);
@@ -327,6 +339,7 @@ impl Machine {
         if self.is_foreign(record) {
             return Verdict::WrongShard;
         }
+
         match record.received() {
             Some(_) if planted::is(Bug::ReceiveTwice) => {}
             Some(received) if !self.agenda.received().is_next(received, self.part().founded()) => {
@@ -335,6 +348,8 @@ impl Machine {
             None if record.has_key() && is_known(&record.request.scope) => return Verdict::KnownKey,
             _ => {}
         }
+
+        // A decision holds only for the version on which it was made.
         if !self.has_entity(record) {
             return Verdict::Applied;
         }
@@ -373,6 +388,7 @@ impl Machine {
             rows.extend(kept);
             snapshot
         });
+
         let mut events = Vec::with_capacity(record.events.len());
         for (event, version) in record.events.iter().zip(record.base_version + 1..) {
             events.push(StoredEvent {
@@ -388,6 +404,7 @@ impl Machine {
         {
             first.metadata = metadata::OF_CREATION.into();
         }
+
         Some(EntityChange {
             key: record.key.clone(),
             version: record.version(),

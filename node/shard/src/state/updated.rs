@@ -16,7 +16,7 @@ use berth_shared::key::EntityKey;
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Mark {
+struct UpdatedMark {
     updated_micros: u64,
 }
 
@@ -25,12 +25,12 @@ struct Marked<'a> {
     #[serde(flatten)]
     fields: Fields<'a>,
     #[serde(flatten)]
-    mark: Mark,
+    mark: UpdatedMark,
 }
 
 /// Adds the entity's time to the metadata of its migration.
 pub(crate) fn mark(unmarked: &[u8], updated_micros: u64) -> Bytes {
-    let marked = Marked { fields: metadata::decode(unmarked), mark: Mark { updated_micros } };
+    let marked = Marked { fields: metadata::decode(unmarked), mark: UpdatedMark { updated_micros } };
     // Texts and numbers always encode.
     serde_json::to_vec(&marked).unwrap_or_default().into()
 }
@@ -40,7 +40,7 @@ pub(crate) fn carried(event_type: &Bytes, metadata: &[u8]) -> Option<u64> {
     if event_type != MIGRATED && event_type != SUMMARY {
         return None;
     }
-    serde_json::from_slice::<Mark>(metadata).ok().map(|mark| mark.updated_micros)
+    serde_json::from_slice::<UpdatedMark>(metadata).ok().map(|mark| mark.updated_micros)
 }
 
 pub(crate) fn after_event(event: &StoredEvent) -> u64 {

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use berth_shared::caller::{Claims, Roles};
 use berth_shared::cluster_version::ClusterVersion;
-use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::protocol::access::User;
@@ -23,7 +22,7 @@ use self::room::FULL;
 use self::rooms::Ownership;
 pub use self::rooms::Rooms;
 use super::answering::Answering;
-use super::{Service, refuse};
+use super::{Address, Service, refuse};
 use crate::entity::access::Audience;
 use crate::entity::erased::Kind;
 use crate::shard::reads::grounds::Grounds;
@@ -45,13 +44,7 @@ struct Judge<'a> {
 }
 
 impl Service {
-    pub(super) fn signal(
-        &self,
-        entity: (ShardId, &str, &str),
-        mut signals: Signals,
-        deadline: BootInstant,
-        reply: Reply,
-    ) {
+    pub(super) fn signal(&self, entity: Address<'_>, mut signals: Signals, deadline: BootInstant, reply: Reply) {
         let Some((key, kind, answering, reply)) = self.locate_room(entity, reply) else { return };
         let rooms = self.rooms.clone();
         self.spawn_until(deadline, async move {
@@ -78,13 +71,7 @@ impl Service {
     }
 
     /// A long poll. At the node's limit of those it answers at once, and the gateway pauses.
-    pub(super) fn presence(
-        &self,
-        entity: (ShardId, &str, &str),
-        after: Option<Position>,
-        wait: Duration,
-        reply: Reply,
-    ) {
+    pub(super) fn presence(&self, entity: Address<'_>, after: Option<Position>, wait: Duration, reply: Reply) {
         let Some((key, _, answering, reply)) = self.locate_room(entity, reply) else { return };
         let (rooms, seams, place) =
             (self.rooms.clone(), self.seams.clone(), self.polls.clone().try_acquire_owned().ok());
@@ -116,16 +103,13 @@ impl Service {
     }
 
     /// Refuses the request, unless the entity can have members on this node.
-    fn locate_room(
-        &self,
-        (shard, kind, id): (ShardId, &str, &str),
-        reply: Reply,
-    ) -> Option<(EntityKey, Arc<dyn Kind>, Answering, Reply)> {
-        match (self.locate(shard, kind, id), self.registry().get(kind).cloned()) {
+    fn locate_room(&self, entity: Address<'_>, reply: Reply) -> Option<(EntityKey, Arc<dyn Kind>, Answering, Reply)> {
+        match (self.locate(entity), self.registry().get(entity.kind).cloned()) {
             _ if !self.versions.committed.allows(ClusterVersion::PRESENCE) => refuse(reply, Code::NeedsUpdate, NOT_YET),
-            (None, _) => self.refuse_unlocated(shard, kind, id, reply),
+            (None, _) => self.refuse_unlocated(entity, reply),
             (_, None) => self.refuse_kind(reply),
             (_, Some(known)) if known.signals().is_none() => {
+                let kind = entity.kind;
                 let detail = format!("the kind {kind} declares neither presence nor broadcasts, so nobody can join it");
                 refuse(reply, Code::InvalidRequest, &detail);
             }

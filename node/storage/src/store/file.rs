@@ -14,9 +14,9 @@ use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 
-use super::background::removal::{self, Mark};
+use super::background::removal::{self, RemovalMark};
 use super::background::touched;
-use super::gate::{Gate, GateSwitch};
+use super::gate::{FileGate, GateSwitch};
 use super::key_insertion;
 use super::layer::{Formats, Layer, PendingEntity, SequenceError, ShardLayer};
 use super::layout::{self, EntityHead, RowError};
@@ -65,11 +65,13 @@ impl File {
         if sums::is_suspect(disk, name) && disk.holds(name).map_err(failed)? {
             rescue::examine(disk, name)?;
         }
+
         let backend = disk.open(name).map_err(failed)?;
         let size = backend.size();
         let (summed, is_known) = Summed::open(disk, name, backend).map_err(failed)?;
         let sums = summed.sums();
-        let database = rescue::without_panic(|| open(Gate::new(summed, gate), config, !is_known))?;
+
+        let database = rescue::without_panic(|| open(FileGate::new(summed, gate), config, !is_known))?;
         sums.store().map_err(failed)?;
         let reads = Arc::new(Reads { sums: sums.clone() });
         Ok((Self { database, size, disk: disk.share(), reads, read_ages: Mutex::default() }, sums))
@@ -116,11 +118,12 @@ impl Deref for Reading {
 /// restart, and purge its journal up to it. A power cut would then lose both.
 ///
 /// With `checks`, every page in use is verified first, which reads them all.
-fn open(backend: Gate, config: &Config, checks: bool) -> Result<Database, Error> {
+fn open(backend: FileGate, config: &Config, checks: bool) -> Result<Database, Error> {
     let mut builder = Builder::new();
     builder.set_cache_size(config.cache_bytes).set_check_integrity_on_open(checks);
     let database = builder.create_with_backend(backend).map_err(redb::Error::from)?;
     let transaction = begin_write(&database, Durability::Immediate)?;
+
     if let Some(cluster) = config.cluster {
         origin::check(&database.begin_read().map_err(redb::Error::from)?, cluster)?;
         origin::mark(&transaction, cluster)?;
@@ -169,14 +172,16 @@ pub(super) type Bytes = &'static [u8];
 
 impl EntityTables<ReadOnlyTable<Bytes, Bytes>> {
     pub(super) fn open(transaction: &ReadTransaction) -> Result<Self, Error> {
-        let open = |table: Table| transaction.open_table(table.definition()).map_err(redb::Error::from);
-        let (entities, snapshots) = (open(Table::Entity)?, open(Table::Snapshot)?);
-        let deleted = open(Table::Deleted)?;
-        Ok(Self { entities, deleted, snapshots, events: open(Table::Events)?, removals: open(Table::Removal)? })
+        Self::opened_by(|table| transaction.open_table(table.definition()).map_err(redb::Error::from))
     }
 }
 
 impl<T: ReadableTable<Bytes, Bytes>> EntityTables<T> {
+    fn opened_by(open: impl Fn(Table) -> Result<T, redb::Error>) -> Result<Self, Error> {
+        let (entities, deleted, snapshots) = (open(Table::Entity)?, open(Table::Deleted)?, open(Table::Snapshot)?);
+        Ok(Self { entities, deleted, snapshots, events: open(Table::Events)?, removals: open(Table::Removal)? })
+    }
+
     pub(super) fn head(&self, entity_key: &[u8]) -> Result<Option<EntityHead>, Error> {
         deleted::head([&self.entities, &self.deleted], entity_key)
     }
@@ -208,7 +213,8 @@ impl<T: ReadableTable<Bytes, Bytes>> EntityTables<T> {
         if after >= head.version {
             return Ok(());
         }
-        let begins = Mark::read(&self.removals, entity_key)?.events_before;
+
+        let begins = RemovalMark::read(&self.removals, entity_key)?.events_before;
         let lowest = layout::events_key(entity_key, begins);
         let wanted = layout::events_key(entity_key, begins.max(after + 1));
         let highest = layout::events_key(entity_key, Version::MAX);
@@ -217,6 +223,7 @@ impl<T: ReadableTable<Bytes, Bytes>> EntityTables<T> {
             Some(row) => row?.0.value().to_vec(),
             None => wanted,
         };
+
         let mut next = after + 1;
         for row in self.events.range::<&[u8]>(start.as_slice()..=highest.as_slice())? {
             let (key, value) = row?;
@@ -235,6 +242,7 @@ impl<T: ReadableTable<Bytes, Bytes>> EntityTables<T> {
                 }
             }
         }
+
         if next != head.version + 1 {
             return Err(Error::damaged("events", entity_key, RowError::Field("the newest event")));
         }
@@ -284,13 +292,7 @@ pub(super) fn write(database: &Database, layer: &Layer) -> Result<Written, Error
     let mut written = Written::default();
     {
         let open = |table: Table| transaction.open_table(table.definition()).map_err(redb::Error::from);
-        let tables = EntityTables {
-            entities: open(Table::Entity)?,
-            deleted: open(Table::Deleted)?,
-            snapshots: open(Table::Snapshot)?,
-            events: open(Table::Events)?,
-            removals: open(Table::Removal)?,
-        };
+        let tables = EntityTables::opened_by(open)?;
         let mut writer = Writer {
             shards: open(Table::Shard)?,
             tables,
@@ -299,6 +301,7 @@ pub(super) fn write(database: &Database, layer: &Layer) -> Result<Written, Error
             written: &mut written,
             formats: layer.formats,
         };
+
         // In key order, so that neighbouring rows share cached pages.
         let mut shards: Vec<_> = layer.shards.iter().collect();
         shards.sort_unstable_by_key(|(shard, _)| **shard);
@@ -329,6 +332,7 @@ impl Writer<'_> {
         for (entity_key, key, entity) in entities {
             self.entity(&entity_key, key, entity)?;
         }
+
         self.outcomes(shard, changes)?;
         self.plain(place, changes)?;
         let key = layout::shard_key(shard);
@@ -340,10 +344,11 @@ impl Writer<'_> {
             removal::blank(self.transaction, self.written, changes.erasures(place), usize::MAX)?;
         } else if self.formats.may_mark {
             for (entity_key, mark) in changes.erasures(place) {
-                let events_before = Mark::read(&self.tables.removals, &entity_key)?.events_before;
-                Mark { events_before, ..mark }.write(&mut self.tables.removals, self.written, &entity_key)?;
+                let events_before = RemovalMark::read(&self.tables.removals, &entity_key)?.events_before;
+                RemovalMark { events_before, ..mark }.write(&mut self.tables.removals, self.written, &entity_key)?;
             }
         }
+
         for (table, rows) in &changes.plain {
             let mut opened = self.transaction.open_table(table.definition()).map_err(redb::Error::from)?;
             if *table == Table::Key {
@@ -366,7 +371,7 @@ impl Writer<'_> {
     fn is_in_history(&self, key: &[u8]) -> Result<bool, Error> {
         let damaged = |error| Error::damaged(Table::Earlier.name(), key, error);
         let (entity_key, version) = earlier::split_key(key).map_err(damaged)?;
-        let begins = Mark::read(&self.tables.removals, entity_key)?.events_before;
+        let begins = RemovalMark::read(&self.tables.removals, entity_key)?.events_before;
         let [first, last] = [begins, version].map(|version| layout::events_key(entity_key, version));
         Ok(begins <= version && self.tables.events.range::<&[u8]>(first.as_slice()..=last.as_slice())?.next().is_some())
     }
@@ -386,6 +391,7 @@ impl Writer<'_> {
             let (before, after) = (before.version, entity.version);
             return Err(SequenceError::Version { key: key.clone(), before, after }.into());
         }
+
         // A snapshot from before the history's beginning goes with the events.
         let begins = entity.beginning.as_ref().map_or(0, |beginning| beginning.version);
         let stored = if before.snapshot_version < begins { 0 } else { before.snapshot_version };
@@ -396,6 +402,7 @@ impl Writer<'_> {
             last_event_time_micros: entity.events.last().map_or(before.last_event_time_micros, |e| e.time_micros),
             snapshot_version: snapshot.map_or(stored, |snapshot| snapshot.version),
         };
+
         let mut events = entity.events.as_slice();
         while let Some(first) = events.first() {
             let (row, rest) = events.split_at(layout::events_in_first_row(events));
@@ -407,6 +414,7 @@ impl Writer<'_> {
         if let Some(beginning) = &entity.beginning {
             self.begin_history(entity_key, beginning)?;
         }
+
         if stored != before.snapshot_version {
             remove(&mut self.tables.snapshots, self.written, entity_key)?;
         }
@@ -414,6 +422,8 @@ impl Writer<'_> {
             let row = layout::encode_snapshot(entity_key, snapshot);
             insert(&mut self.tables.snapshots, self.written, entity_key, &row)?;
         }
+
+        // A head is in one of two tables, so a deletion or a return moves it.
         let EntityTables { entities, deleted, .. } = &mut self.tables;
         let (own, other) =
             if head.deleted && self.formats.has_deleted { (deleted, entities) } else { (entities, deleted) };
@@ -437,11 +447,8 @@ impl Writer<'_> {
         let [first, end] = [0, events_before].map(|version| layout::events_key(entity_key, version));
         let is_long = events.range::<&[u8]>(first.as_slice()..end.as_slice())?.nth(ROWS_AT_ONCE_MAX).is_some();
         if is_long && self.formats.may_mark {
-            return Mark { events_before, ..Mark::read(removals, entity_key)? }.write(
-                removals,
-                self.written,
-                entity_key,
-            );
+            let mark = RemovalMark { events_before, ..RemovalMark::read(removals, entity_key)? };
+            return mark.write(removals, self.written, entity_key);
         }
 
         remove_range(events, self.written, first.as_slice()..end.as_slice())?;
@@ -453,12 +460,13 @@ impl Writer<'_> {
     /// Replaces all events up to that of `beginning` by it.
     fn begin_history(&mut self, entity_key: &[u8], beginning: &StoredEvent) -> Result<(), Error> {
         let EntityTables { events, removals, .. } = &mut self.tables;
-        let mark = Mark::read(removals, entity_key)?;
+        let mark = RemovalMark::read(removals, entity_key)?;
         let [first, last] = [0, beginning.version].map(|version| layout::events_key(entity_key, version));
         let found = events.range::<&[u8]>(first.as_slice()..=last.as_slice())?.next_back().transpose()?;
         let found = found.map(|(key, row)| (key.value().to_vec(), layout::decode_events(key.value(), row.value())));
         // Otherwise the history begins later by now.
         let Some((key, row)) = found.filter(|_| mark.events_before <= beginning.version) else { return Ok(()) };
+
         // The last of these rows may have later events.
         let later = row.map_err(|error| Error::damaged("events", &key, error))?;
         let later = later.into_iter().filter(|event| event.version > beginning.version);
@@ -473,7 +481,7 @@ impl Writer<'_> {
         } else if events.range::<&[u8]>(first.as_slice()..last.as_slice())?.next().is_some()
             || has_earlier(self.transaction, entity_key, beginning.version)?
         {
-            Mark { events_before: beginning.version, ..mark }.write(removals, self.written, entity_key)?;
+            RemovalMark { events_before: beginning.version, ..mark }.write(removals, self.written, entity_key)?;
         }
         insert(events, self.written, &last, &layout::encode_events(&last, &kept))
     }
@@ -487,6 +495,7 @@ impl Writer<'_> {
                 remove_range(&mut self.outcomes, self.written, lowest.as_slice()..kept.as_slice())?;
             }
         }
+
         for ((lane, row), outcome) in &changes.outcomes {
             let key = layout::outcome_key(shard, generation, *lane, *row);
             insert(&mut self.outcomes, self.written, &key, &layout::encode_outcome(&key, outcome))?;

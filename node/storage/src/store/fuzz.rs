@@ -5,7 +5,7 @@ use bytes::Bytes;
 use berth_shared::ids::ShardId;
 
 use super::background::removal;
-use super::background::sweep::Mark;
+use super::background::sweep::SweepMark;
 use super::snapshots::chunk::Received;
 use super::{Redaction, Table, place};
 
@@ -52,8 +52,11 @@ fn shared_row(bytes: &[u8]) {
         let hash = place::entity_hash(table, bytes);
         assert!(hash.is_none() || place::is_of_entity(table, bytes), "a row that names an entity stays at a split");
     }
-    assert!(Mark::decode(bytes).ok().is_none_or(|mark| mark.encode() == bytes), "a mark has one spelling");
-    assert!(removal::Mark::decode(bytes).ok().is_none_or(|mark| mark.encode() == bytes), "and so has a removal's");
+    assert!(SweepMark::decode(bytes).ok().is_none_or(|mark| mark.encode() == bytes), "a mark has one spelling");
+    assert!(
+        removal::RemovalMark::decode(bytes).ok().is_none_or(|mark| mark.encode() == bytes),
+        "and so has a removal's"
+    );
 }
 
 #[cfg(test)]

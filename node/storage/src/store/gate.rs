@@ -12,12 +12,12 @@ use super::Shared;
 use super::sums::Summed;
 
 #[derive(Debug)]
-pub(super) struct Gate {
+pub(super) struct FileGate {
     backend: Summed,
     switch: GateSwitch,
 }
 
-/// Shuts a [`Gate`] for good.
+/// Shuts a [`FileGate`] for good.
 #[derive(Clone, Debug, Default)]
 pub(super) struct GateSwitch(Arc<AtomicBool>);
 
@@ -36,7 +36,7 @@ impl Drop for Abandon {
     }
 }
 
-impl Gate {
+impl FileGate {
     pub(super) fn new(backend: Summed, switch: GateSwitch) -> Self {
         Self { backend, switch }
     }
@@ -56,7 +56,7 @@ impl GateSwitch {
     }
 }
 
-impl StorageBackend for Gate {
+impl StorageBackend for FileGate {
     fn len(&self) -> io::Result<u64> {
         self.backend.len()
     }

@@ -41,6 +41,7 @@ pub(super) fn stage(database: &Database, rows: &[FileRow]) -> Result<Written, Er
 pub(super) fn sync(database: &Database, heads: &Heads, erasures_stamp: u64) -> Result<(), Error> {
     let transaction = file::begin_write(database, Durability::Immediate)?;
     super::origin::raise_erasures_stamp(&transaction, erasures_stamp)?;
+
     if !heads.is_empty() {
         let mut table = transaction.open_table(Table::Shard.definition()).map_err(redb::Error::from)?;
         for (shard, head) in heads {
@@ -48,6 +49,8 @@ pub(super) fn sync(database: &Database, heads: &Heads, erasures_stamp: u64) -> R
             file::insert(&mut table, &mut Written::default(), &key, &layout::encode_shard(&key, head))?;
         }
     }
+
+    // A durable commit also makes all earlier ones durable, which had no fsync.
     transaction.commit().map_err(redb::Error::from)?;
     Ok(())
 }
@@ -70,6 +73,7 @@ pub(super) fn orphans(
             from = layout::end_of_generation(layout::generation_key(shard, generation)).to_vec();
         }
     }
+
     for prefix in heads.iter().flat_map(|(shard, head)| Place::of(*shard, head).prefixes()) {
         found.remove(&(prefix.shard, prefix.generation));
     }
@@ -89,6 +93,7 @@ pub(super) fn clear(database: &Database, shard: ShardId, generation: u32) -> Res
     let transaction = file::begin_write(database, Durability::None)?;
     let first = layout::generation_key(shard, generation);
     let end = layout::end_of_generation(first);
+
     let (mut rows, mut bytes, mut is_all) = (0, 0, true);
     for kind in Table::of_generations() {
         let mut table = transaction.open_table(kind.definition()).map_err(redb::Error::from)?;
@@ -103,6 +108,7 @@ pub(super) fn clear(database: &Database, shard: ShardId, generation: u32) -> Res
             bytes += key.value().len() + row.value().len();
             keys.push(key.value().to_vec());
         }
+
         for key in keys {
             file::remove(&mut table, &mut Written::default(), &key)?;
         }

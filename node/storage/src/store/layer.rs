@@ -13,7 +13,7 @@ use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
 use bytes::Bytes;
 
-use super::background::removal::{Mark, Marks};
+use super::background::removal::{Marks, RemovalMark};
 use super::keys::{self, SegmentId};
 use super::model::{Changes, EntityChange, Lane, OutcomeRow, RowBounds, RowChange, ShardHead, Snapshot, StoredEvent};
 use super::place::{self, Place};
@@ -210,7 +210,7 @@ impl ShardLayer {
 
     /// The marks for the replies in the file that the layer erases.
     pub(super) fn erasures(&self, place: Place) -> Marks {
-        let mark = |version: &Version| Mark { replies_before: *version, ..Mark::default() };
+        let mark = |version: &Version| RemovalMark { replies_before: *version, ..RemovalMark::default() };
         self.erased.iter().map(|(entity, version)| (place.entity_key(entity), mark(version))).collect()
     }
 

@@ -263,6 +263,7 @@ impl Store {
         let spawner = seams.spawner;
         let open = move || Shared::open(&*disk, journal_flushed, config, seams);
         let shared = Arc::new(spawner.blocking(open).await?);
+
         let (ended_sender, ended) = watch::channel(false);
         let flusher = spawner.spawn_direct(background::flush::run(shared.clone(), ended_sender)).abort_handle();
         let vacuum = spawner.spawn(background::vacuum::run(shared.clone())).abort_handle();
@@ -308,6 +309,8 @@ impl Store {
     pub fn write_now(&self, mut changes: Changes) -> Result<(), Error> {
         layer::confine(&mut changes)?;
         let (now, mut weight) = (self.shared.seams.clock.now(), layer::weigh(&changes));
+
+        // The shard's stack stays locked until it has the changes that the queue has counted.
         let stack = self.shared.stacks.of(changes.shard);
         let mut stack = stack.lock();
         let checked = layer::check(&changes, |key| stack.version(key));
@@ -323,11 +326,14 @@ impl Store {
             }
             queue.add(&changes, weight, now, &self.shared.config)
         };
+
+        // Once they are on the stack, reads find them.
         if added.is_held {
             layer::detach(&mut changes);
         }
         stack.add(added.round, changes);
         drop(stack);
+
         if added.is_awaited {
             self.shared.queued.notify_waiters();
         }

@@ -8,7 +8,7 @@ use redb::ReadTransaction;
 
 use berth_shared::ids::ShardId;
 
-use super::background::removal::Mark;
+use super::background::removal::RemovalMark;
 use super::background::sweep;
 use super::keys::{self, KeyRow};
 use super::layout::{self, GENERATION_BYTES};
@@ -146,7 +146,7 @@ impl Store {
             };
             let mut row = row.transpose().map_err(|error| Error::damaged(Table::Key.name(), &key, error))?;
             if let Some(row) = &mut row
-                && (is_erased || row.version < Mark::of_key(&marks, &key)?.replies_before)
+                && (is_erased || row.version < RemovalMark::of_key(&marks, &key)?.replies_before)
             {
                 row.outcome = super::without_reply(&row.outcome);
             }

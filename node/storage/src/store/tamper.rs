@@ -5,7 +5,7 @@ use redb::Durability;
 use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
 
-use super::background::removal::Mark;
+use super::background::removal::RemovalMark;
 use super::file::{self, File};
 use super::gate::GateSwitch;
 use super::layout::{self, GENERATION_BYTES};
@@ -45,7 +45,7 @@ fn changed_row(file: &File, shard: ShardId, change: Change<'_>) -> Result<Option
         let damaged = |error| Error::damaged(Table::Events.name(), key, error);
         let entity_key = layout::entity_of_events_key(key).map_err(damaged)?;
         let entity = layout::decode_name(&entity_key[GENERATION_BYTES..]).map_err(damaged)?;
-        let begins = Mark::read(&marks, entity_key)?.events_before;
+        let begins = RemovalMark::read(&marks, entity_key)?.events_before;
         let mut events = layout::decode_events(key, row.value()).map_err(damaged)?;
         if place.holds(&entity) && events.iter_mut().any(|event| event.version >= begins && change(&entity, event)) {
             return Ok(Some([key.to_vec(), layout::encode_events(key, &events)]));

@@ -68,10 +68,7 @@ pub(in crate::executor) fn check_refused_result(
     command: &Command,
     verdict: &Verdict,
 ) -> Result<(), Undecided> {
-    let key = command.internal.as_ref().and_then(|internal| internal.settles());
-    let Some(result) = command.envelope().filter(|_| key.is_some_and(|key| agenda::is_of_call(key))) else {
-        return Ok(());
-    };
+    let Some(result) = command.envelope().filter(|_| is_result(command)) else { return Ok(()) };
 
     let cause = match verdict.outcome.status {
         // `check_limit` deals with limits.
@@ -101,10 +98,9 @@ pub(in crate::executor) fn check_unswept_result(
     command: &Command,
     verdict: &Verdict,
 ) -> Result<(), Undecided> {
-    let key = command.internal.as_ref().and_then(|internal| internal.settles());
     let is_unswept = verdict.outcome.status == Status::NotFound
         && view.exists()
-        && key.is_some_and(|key| agenda::is_of_call(key))
+        && is_result(command)
         && verdict.relatives.iter().all(|it| matches!(it.seen.view.life, Life::Exists | Life::Deleted))
         && basis.version.allows(ClusterVersion::UNDELETION);
     if is_unswept { Err(Undecided::Delayed("an ancestor is deleted")) } else { Ok(()) }
@@ -218,8 +214,7 @@ fn report_dropped(basis: &Basis, call: &Envelope, cause: &str) {
 /// True if this decision waits for a call, or leaves one pending besides that which is being answered. An erasure cancels those,
 /// once the [guard](crate::executor::family::guards) has agreed.
 fn awaits_call(basis: &Basis, command: &Command, verdict: &Verdict) -> bool {
-    let (keys, answered) =
-        (call_keys(basis, &command.key, usize::MAX), command.internal.as_ref().and_then(|of| of.settles()));
+    let (keys, answered) = (call_keys(basis, &command.key, usize::MAX), command.settles());
     let others = keys.iter().filter(|key| Some(*key) != answered).filter_map(|key| CallKey::read(key));
     verdict.calls.iter().any(|call| call.answer.is_some())
         || (!verdict.erases() && others.into_iter().any(|call| Removal::since(call.made_micros, keys.iter()).is_none()))
@@ -233,6 +228,10 @@ pub(in crate::executor) fn call_keys(basis: &Basis, entity: &EntityKey, calls_ma
     let is_removal = |key: &&Bytes| Removal::read(key).is_some();
     let applied = kept().take_while(is_removal).chain(kept().skip_while(is_removal).take(calls_max));
     applied.chain(basis.speculation.rows_under(&prefix)).cloned().collect()
+}
+
+fn is_result(command: &Command) -> bool {
+    command.settles().is_some_and(|key| agenda::is_of_call(key))
 }
 
 /// The cluster version that a call needs.

@@ -253,43 +253,27 @@ pub(in crate::executor) fn to_store(basis: &Basis, internal: &InternalCommand, t
     Some(envelope)
 }
 
-/// The rows that remove a message and tell its sender.
-pub(in crate::executor) fn discarded(
-    basis: &Basis,
-    queued: &Queued,
-    code: &str,
-    detail: Option<String>,
-    time_micros: u64,
-) -> Option<Vec<AgendaChange>> {
-    let internal = queued.internal()?;
-    let part = basis.shard.part();
-    let told = internal.envelope().and_then(Envelope::receiver).and_then(|receiver| {
-        let sending = Sending {
-            from: &receiver,
-            version: 0,
-            incarnation: basis.shard.machine().head().incarnation,
-            time_micros,
-            handled: internal.envelope(),
-            source: None,
-            part,
-            trace: trace_to_store(basis, queued.answer()),
-        };
-        sending.answer(Err(code), detail)
-    });
-    Some(internal.settled_with(told))
-}
-
-/// The rows that reject a message whose body its receiver refuses, and the time of their record.
-pub(in crate::executor) fn reject_invalid(
+/// The rows that remove a message and tell its sender, and the time of their record. `invalid` is set if its receiver refuses
+/// its body, and says why.
+pub(in crate::executor) fn discard(
     basis: &mut Basis,
     queued: &Queued,
-    detail: String,
+    invalid: Option<String>,
 ) -> (Vec<AgendaChange>, u64) {
-    if let Some(envelope) = queued.internal().and_then(InternalCommand::envelope) {
+    let handled = queued.internal().and_then(InternalCommand::envelope);
+    if let Some(envelope) = handled.filter(|_| invalid.is_some()) {
         tracing::warn!(id = envelope.id(), to = envelope.to, "an unchecked message is rejected for its body");
     }
-    let time_micros = basis.next_time();
-    (discarded(basis, queued, "invalid-message", Some(detail), time_micros).unwrap_or_default(), time_micros)
+
+    let (time_micros, part) = (basis.next_time(), basis.shard.part());
+    let code = if invalid.is_some() { "invalid-message" } else { "failed" };
+    let told = handled.and_then(Envelope::receiver).and_then(|receiver| {
+        let (incarnation, trace) = (basis.shard.machine().head().incarnation, trace_to_store(basis, queued.answer()));
+        let sending =
+            Sending { from: &receiver, version: 0, incarnation, time_micros, handled, source: None, part, trace };
+        sending.answer(Err(code), invalid)
+    });
+    (queued.internal().map(|internal| internal.settled_with(told)).unwrap_or_default(), time_micros)
 }
 
 /// True if a message may be stored in this shard. Only then does an erasure cost a row.

@@ -146,18 +146,12 @@ impl InternalMailbox {
         if !self.runs_kinds {
             return Err(Obstacle::Passing);
         }
-        let (sender, done) = oneshot::channel();
-        let answer = Answer::new(move |response| {
-            // The caller may have stopped waiting.
-            let _ = sender.send(match response {
-                Response::Executed(_) => Ok(()),
-                Response::Refused(refusal)
-                    if [Code::Internal, Code::Rejected, Code::TooLarge].contains(&refusal.code) =>
-                {
-                    Err(Obstacle::Lasting(Reason::Failed))
-                }
-                _ => Err(Obstacle::Passing),
-            });
+        let (answer, done) = Answer::awaited(|response| match response {
+            Response::Executed(_) => Ok(()),
+            Response::Refused(refusal) if [Code::Internal, Code::Rejected, Code::TooLarge].contains(&refusal.code) => {
+                Err(Obstacle::Lasting(Reason::Failed))
+            }
+            _ => Err(Obstacle::Passing),
         });
 
         let (id, deadline) = (self.seams.random.next_u128(), self.seams.clock.now() + self.seams.time(TIMEOUT));
@@ -194,14 +188,10 @@ impl InternalMailbox {
     /// Brings an entity to the state version of its kind. Returns false if the kind's `migrate` fails, and `None` if the entity is
     /// to be tried again.
     pub(crate) async fn migrate(&self, key: &EntityKey) -> Option<bool> {
-        let (sender, done) = oneshot::channel();
-        let answer = Answer::new(move |response| {
-            // The caller may have stopped waiting.
-            let _ = sender.send(match response {
-                Response::Executed(_) => Some(true),
-                Response::Refused(refusal) if refusal.code == Code::Internal => Some(false),
-                _ => None,
-            });
+        let (answer, done) = Answer::awaited(|response| match response {
+            Response::Executed(_) => Some(true),
+            Response::Refused(refusal) if refusal.code == Code::Internal => Some(false),
+            _ => None,
         });
         let deadline = self.seams.clock.now() + self.seams.time(TIMEOUT);
         let kind = self.kind(key)?;
@@ -257,7 +247,12 @@ impl InternalMailbox {
     fn prepare(&self, handler: Option<Handler>, internal: InternalCommand) -> (Queued, Done) {
         let id = self.seams.random.next_u128();
         let (envelope, deadline) = (internal.envelope(), self.seams.clock.now() + self.seams.time(TIMEOUT));
-        let (answer, done) = Self::answer();
+        let (answer, done) = Answer::awaited(|response| match response {
+            // A refusal by the entity is an outcome, which is recorded; one by the node is not.
+            Response::Refused(refusal) => refusal.seen.is_some(),
+            response => matches!(response, Response::Executed(_)),
+        });
+
         let Some(Handler { key, kind, action }) = handler else {
             let command = AgendaCommand { internal, request: internal_key(id), deadline, answer };
             return (Queued::Agenda(command).reported(&self.shard), done);
@@ -270,20 +265,5 @@ impl InternalMailbox {
             ..Command::without_client(key, kind, action, id, deadline, answer)
         };
         (Queued::Entity(command).reported(&self.shard), done)
-    }
-
-    fn answer() -> (Answer, Done) {
-        let (sender, done) = oneshot::channel();
-        let answer = Answer::new(move |response| {
-            // A refusal by the entity is an outcome, which is recorded; one by the node is not.
-            let is_decided = match &response {
-                Response::Executed(_) => true,
-                Response::Refused(refusal) => refusal.seen.is_some(),
-                _ => false,
-            };
-            // The caller may have stopped waiting.
-            let _ = sender.send(is_decided);
-        });
-        (answer, done)
     }
 }

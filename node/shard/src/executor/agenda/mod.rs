@@ -1,7 +1,7 @@
 //! Messages, timers and calls, which are rows of the shard's agenda.
 //!
-//! - They arrive through the [`mailbox`], each as an [internal command](super::internal_command). [`internal`] checks their order, and parks
-//!   or puts off those that fail, or that exceed [`limits`]. Operators learn of such [`setbacks`].
+//! - They arrive through the [`mailbox`], each as an [internal command](super::internal_command). [`internal`] checks their
+//!   order, and parks or puts off those that fail, or that exceed [`limits`]. Operators learn of such [`setbacks`].
 //! - Messages whose [`costs`] would hold up others wait for a turn; see [`backlogging`].
 //! - They leave as the [`effects`] of a decision. [`lifecycle`] adds reactions and claims of unique values, [`calls`]
 //!   checks the calls, and [`chains`] ends loops.

@@ -175,7 +175,7 @@ pub(in crate::executor) fn check_waiting(
         return check_callers(basis, [&command.key].into_iter(), command);
     }
 
-    let (mut waiting, answered) = (Vec::new(), command.internal.as_ref().and_then(|internal| internal.settles()));
+    let (mut waiting, answered) = (Vec::new(), command.settles());
     for removal in changes(view, command, verdict).filter(|change| change.removes() && !command.is_forced()) {
         if command.is_run() && removal.verdict.erases() && may_object(removal.kind) {
             waiting.extend(waiting_under(basis, &agenda::calls_of(removal.key), answered));

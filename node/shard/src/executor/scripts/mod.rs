@@ -11,8 +11,6 @@ pub(super) mod scheduler;
 pub mod sharing;
 pub(super) mod turns;
 
-pub use super::migration_step;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -244,19 +242,19 @@ impl Command {
     /// A copy with all that a decision reads, and nobody to answer.
     pub(super) fn copy(&self) -> Self {
         let action = match &self.action {
-            _ if self.is_timer() => Some(Action::Wake),
-            Action::Run(own) => Some(Action::Run(own.clone())),
-            Action::Delete => Some(Action::Delete),
-            Action::Erase => Some(Action::Erase),
-            Action::Expire => Some(Action::Expire),
-            Action::Undelete(revival) => Some(Action::Undelete(revival.clone())),
-            Action::Migrate(replayed) => Some(Action::Migrate(replayed.clone())),
-            _ => None,
+            _ if self.is_timer() => Action::Wake,
+            Action::Run(_)
+            | Action::Delete
+            | Action::Erase
+            | Action::Expire
+            | Action::Undelete(_)
+            | Action::Migrate(_) => self.action.clone(),
+            _ => Action::CheckValue,
         };
         Self {
             key: self.key.clone(),
             kind: self.kind.clone(),
-            action: action.unwrap_or(Action::CheckValue),
+            action,
             precondition: self.precondition.clone(),
             principal: self.principal.clone(),
             client: self.client.clone(),

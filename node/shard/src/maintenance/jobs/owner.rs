@@ -12,7 +12,7 @@ use berth_shared::part::Part;
 use super::{claiming, erasing, indexing, migrating, renewing, starting, sweeping, undeleting};
 use crate::Shard;
 use crate::executor::agenda::mailbox::InternalMailbox;
-use crate::group::Group;
+use crate::group::{Group, while_owning};
 use crate::maintenance::driver::{AgreedClock, Driver, Job, Name, Next, Pace, Pass, Room, Wait};
 
 /// Pause after a deployment that was not applied.
@@ -28,27 +28,18 @@ pub struct Owner {
 impl Owner {
     /// Runs until the group ends. The jobs start anew after a split, because what they have read may have left the shard.
     pub async fn run(self, group: Arc<dyn Group>) {
-        let (mut leading, mut parts) = (group.leading(), self.shard.watch_part());
-        loop {
-            let leads = leading.borrow_and_update().is_some();
-            let part = *parts.borrow_and_update();
-            let work = async {
-                tokio::join!(
-                    erasing::run(&self),
-                    sweeping::run(&self),
-                    undeleting::run(&self),
-                    self.adopt_deployments(),
-                    self.follow_deployments(part),
-                    renewing::run(&self)
-                )
-            };
-            tokio::select! {
-                biased;
-                changed = leading.changed() => if changed.is_err() { return },
-                changed = parts.changed() => if changed.is_err() { return },
-                _ = work, if leads => {}
-            }
-        }
+        let owner = &self;
+        while_owning(&*group, &self.shard, |_, part| async move {
+            tokio::join!(
+                erasing::run(owner),
+                sweeping::run(owner),
+                undeleting::run(owner),
+                owner.adopt_deployments(),
+                owner.follow_deployments(part),
+                renewing::run(owner)
+            )
+        })
+        .await;
     }
 
     /// Writes the highest deployment that the node knows to the shard.

@@ -20,7 +20,7 @@ use berth_shared::views::calls_view::QUOTE;
 use super::pace::{PAUSE_MAX, Pace};
 use super::sharing::{Demand, Others, WHOLE};
 use super::turnstile::Turnstile;
-use super::{CallTransport, Gate};
+use super::{CallGate, CallTransport};
 use crate::metrics::Counts;
 use crate::state::agenda::Envelope;
 
@@ -50,7 +50,7 @@ pub struct Settings {
 
 #[derive(Debug)]
 pub struct Endpoints {
-    pub gate: Gate,
+    pub gate: CallGate,
     /// Bounded by the names in the configuration and in the kinds of this and earlier releases.
     known: Mutex<BTreeMap<String, Arc<Endpoint>>>,
     /// The hashes of the shards that this node owns, as a part of [`WHOLE`].
@@ -113,7 +113,7 @@ pub(super) struct Share<'a>(&'a AtomicU64, u64);
 impl Endpoints {
     pub fn new(configured: impl IntoIterator<Item = (String, Settings)>, page: &Metrics, seams: &Seams) -> Self {
         let endpoints = Self {
-            gate: Gate::default(),
+            gate: CallGate::default(),
             known: Mutex::default(),
             share: Arc::default(),
             has_told_hold: AtomicBool::new(false),

@@ -4,7 +4,7 @@
 use tokio::sync::watch;
 
 #[derive(Clone, Debug, Default)]
-pub struct Gate(watch::Sender<Passage>);
+pub struct CallGate(watch::Sender<Passage>);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Passage {
@@ -16,7 +16,7 @@ pub enum Passage {
     Held,
 }
 
-impl Gate {
+impl CallGate {
     pub fn get(&self) -> Passage {
         *self.0.borrow()
     }

@@ -21,7 +21,7 @@ use berth_shared::telemetry::{RequestSpan, TraceContext};
 use crate::state::agenda::Request;
 
 pub use endpoints::{Endpoint, Endpoints, Settings};
-pub use gate::{Gate, Passage};
+pub use gate::{CallGate, Passage};
 pub use operating::{end_calls, release};
 pub use relay::CallRelay;
 

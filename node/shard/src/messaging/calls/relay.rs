@@ -19,7 +19,7 @@ use super::endpoints::Endpoints;
 use super::operating::end_each;
 use crate::Shard;
 use crate::executor::agenda::mailbox::InternalMailbox;
-use crate::group::Group;
+use crate::group::{Group, while_owning};
 use crate::state::agenda::{CallChange, CallKey, Removal, Request, calls_of, entity_of};
 
 /// Limit on the expired calls of a shard that are read and submitted at once.
@@ -50,28 +50,19 @@ pub(super) struct Run<'a> {
 impl CallRelay {
     /// Runs until the group ends.
     pub async fn run(self, group: Arc<dyn Group>) {
-        let (mut leading, mut parts) = (group.leading(), self.shard.watch_part());
-        loop {
-            let term = *leading.borrow_and_update();
-            let part = *parts.borrow_and_update();
-            let work = async {
-                let Some(term) = term else { return std::future::pending().await };
-                let _share = self.endpoints.own(part);
-                let (is_held, expiring) = (watch::Sender::new(true), Semaphore::new(EXPIRING_MAX));
-                let run = Run { relay: &self, group: &*group, term, is_held, has_removal: Notify::new(), expiring };
-                tokio::select! {
-                    biased;
-                    () = run.follow_calls() => {}
-                    () = run.follow_removals() => {}
-                }
-            };
+        let (relay, group) = (&self, &*group);
+        while_owning(group, &self.shard, |term, part| async move {
+            let Some(term) = term else { return };
+            let _share = relay.endpoints.own(part);
+            let (is_held, expiring) = (watch::Sender::new(true), Semaphore::new(EXPIRING_MAX));
+            let run = Run { relay, group, term, is_held, has_removal: Notify::new(), expiring };
             tokio::select! {
                 biased;
-                changed = leading.changed() => if changed.is_err() { return },
-                changed = parts.changed() => if changed.is_err() { return },
-                () = work => {}
+                () = run.follow_calls() => {}
+                () = run.follow_removals() => {}
             }
-        }
+        })
+        .await;
     }
 }
 

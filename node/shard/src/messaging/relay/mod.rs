@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Shard;
 use crate::executor::agenda::mailbox::InternalMailbox;
-use crate::group::Group;
+use crate::group::{Group, while_owning};
 
 /// Limit on the timers and stored messages that each task runs at once.
 const CALLS_MAX: usize = 64;
@@ -75,27 +75,20 @@ pub struct OutboxRelay {
 impl OutboxRelay {
     /// Runs until the group ends. It starts anew after a split, because the rows that it has read may have left the shard.
     pub async fn run(self, group: Arc<dyn Group>) {
-        let (mut leading, mut parts) = (group.leading(), self.shard.watch_part());
-        loop {
-            let leads = leading.borrow_and_update().is_some();
-            let part = *parts.borrow_and_update();
-            self.shard.machine().agenda.set_owned(leads);
-            let work = async {
+        let relay = &self;
+        while_owning(&*group, &self.shard, |term, part| {
+            relay.shard.machine().agenda.set_owned(term.is_some());
+            async move {
                 tokio::join!(
-                    self.relay_all(part),
-                    self.call_all(),
-                    self.retry_all(),
-                    self.retry_after_deployments(),
-                    self.count_postponed()
+                    relay.relay_all(part),
+                    relay.call_all(),
+                    relay.retry_all(),
+                    relay.retry_after_deployments(),
+                    relay.count_postponed()
                 )
-            };
-            tokio::select! {
-                biased;
-                changed = leading.changed() => if changed.is_err() { return },
-                changed = parts.changed() => if changed.is_err() { return },
-                _ = work, if leads => {}
             }
-        }
+        })
+        .await;
     }
 
     fn seams(&self) -> &Seams {

@@ -35,16 +35,16 @@ type Opened<'t> = redb::Table<'t, Bytes, Bytes>;
 
 /// The rows of one entity that are still to be removed. The default has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::store) struct Mark {
+pub(in crate::store) struct RemovalMark {
     pub(in crate::store) replies_before: Version,
     pub(in crate::store) events_before: Version,
     pub(in crate::store) from: Vec<u8>,
 }
 
 /// Marks in memory, each with the whole key of its entity.
-pub(in crate::store) type Marks = Vec<(Vec<u8>, Mark)>;
+pub(in crate::store) type Marks = Vec<(Vec<u8>, RemovalMark)>;
 
-impl Mark {
+impl RemovalMark {
     /// The mark of the entity with this whole key.
     pub(in crate::store) fn read(marks: &impl ReadableTable<Bytes, Bytes>, entity_key: &[u8]) -> Result<Self, Error> {
         let Some(row) = marks.get(entity_key)? else { return Ok(Self::default()) };
@@ -118,7 +118,7 @@ pub(in crate::store) fn step(database: &Database, prefix: Prefix, bytes_max: usi
         while step.bytes_left > 0
             && let Some(entity_key) = first_key(&marks, &prefix.key(&[]), &prefix.end())?
         {
-            let mut mark = Mark::read(&marks, &entity_key)?;
+            let mut mark = RemovalMark::read(&marks, &entity_key)?;
             step.remove_events([&mut events, &mut earlier], &entity_key, &mut mark)?;
             step.blank_replies(&mut keys, &entity_key, &mut mark)?;
             mark.write(&mut marks, &mut step.written, &entity_key)?;
@@ -174,7 +174,7 @@ impl Step {
         &mut self,
         [events, earlier]: [&mut Opened<'_>; 2],
         entity_key: &[u8],
-        mark: &mut Mark,
+        mark: &mut RemovalMark,
     ) -> Result<(), Error> {
         if mark.events_before == 0 {
             return Ok(());
@@ -206,7 +206,7 @@ impl Step {
     }
 
     /// Visits the segments that the table has, so it needs no shard's list of them, and includes those that have expired.
-    fn blank_replies(&mut self, keys: &mut Opened<'_>, entity_key: &[u8], mark: &mut Mark) -> Result<(), Error> {
+    fn blank_replies(&mut self, keys: &mut Opened<'_>, entity_key: &[u8], mark: &mut RemovalMark) -> Result<(), Error> {
         let (prefix, name) = entity_key.split_at(GENERATION_BYTES);
         // No lane has this number, and no kind begins with this byte, which UTF-8 never uses.
         let last: &[u8] = &[u8::MAX];
@@ -248,9 +248,9 @@ mod tests {
     /// Stored sample.
     #[test]
     fn a_mark_has_these_bytes() {
-        let mark = Mark { replies_before: 0x0102, events_before: 3, from: b"next".to_vec() };
+        let mark = RemovalMark { replies_before: 0x0102, events_before: 3, from: b"next".to_vec() };
         let row = b"\x02\x01\0\0\0\0\0\0\x03\0\0\0\0\0\0\0next";
-        assert_eq!((mark.encode(), Mark::decode(row)), (row.to_vec(), Ok(mark)));
-        assert!(Mark::decode(&row[..15]).is_err());
+        assert_eq!((mark.encode(), RemovalMark::decode(row)), (row.to_vec(), Ok(mark)));
+        assert!(RemovalMark::decode(&row[..15]).is_err());
     }
 }

@@ -29,14 +29,14 @@ const READ_ROWS_MAX: usize = 2048;
 
 /// The state of a sweep.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::store) struct Mark {
+pub(in crate::store) struct SweepMark {
     /// False after a first split whose halves all stay. Only the rows that described the parent are left over then.
     pub(in crate::store) has_entities: bool,
     pub(in crate::store) table: Table,
     pub(in crate::store) key: Vec<u8>,
 }
 
-impl Mark {
+impl SweepMark {
     pub(in crate::store) fn encode(&self) -> Vec<u8> {
         [&[u8::from(self.has_entities), self.table as u8][..], &self.key].concat()
     }
@@ -57,7 +57,7 @@ pub(in crate::store) fn is_mark(table: Table, key: &[u8]) -> bool {
 /// Begins a sweep, or restarts the one that is under way, in one transaction without an fsync.
 pub(in crate::store) fn begin(database: &Database, prefix: Prefix, has_entities: bool) -> Result<(), Error> {
     let transaction = file::begin_write(database, Durability::None)?;
-    write_mark(&transaction, prefix, Some(&Mark { has_entities, table: Table::Entity, key: Vec::new() }))?;
+    write_mark(&transaction, prefix, Some(&SweepMark { has_entities, table: Table::Entity, key: Vec::new() }))?;
     Ok(transaction.commit().map_err(redb::Error::from)?)
 }
 
@@ -88,7 +88,7 @@ pub(in crate::store) fn step(
             file::remove(&mut opened, &mut written, &key)?;
         }
         if let Some(key) = rest {
-            next = Some(Mark { table, key, ..mark });
+            next = Some(SweepMark { table, key, ..mark });
             break;
         }
     }
@@ -152,14 +152,14 @@ impl Sweep<'_> {
     }
 }
 
-fn read_mark(table: &impl ReadableTable<Bytes, Bytes>, prefix: Prefix) -> Result<Option<Mark>, Error> {
+fn read_mark(table: &impl ReadableTable<Bytes, Bytes>, prefix: Prefix) -> Result<Option<SweepMark>, Error> {
     let key = prefix.key(&MARK_KEY);
     let Some(row) = table.get(key.as_slice())? else { return Ok(None) };
-    let mark = layout::decode_plain(Table::Segment, &key, row.value()).and_then(Mark::decode);
+    let mark = layout::decode_plain(Table::Segment, &key, row.value()).and_then(SweepMark::decode);
     mark.map(Some).map_err(|error| Error::damaged(Table::Segment.name(), &key, error))
 }
 
-fn write_mark(transaction: &WriteTransaction, prefix: Prefix, mark: Option<&Mark>) -> Result<(), Error> {
+fn write_mark(transaction: &WriteTransaction, prefix: Prefix, mark: Option<&SweepMark>) -> Result<(), Error> {
     let mut table = transaction.open_table(Table::Segment.definition()).map_err(redb::Error::from)?;
     let (key, written) = (prefix.key(&MARK_KEY), &mut Written::default());
     match mark {
@@ -177,10 +177,11 @@ mod tests {
     /// Stored sample.
     #[test]
     fn a_mark_has_these_bytes() {
-        let (mark, row) = (Mark { has_entities: true, table: Table::Events, key: b"cart".to_vec() }, b"\x01\x04cart");
-        assert_eq!((mark.encode(), Mark::decode(row)), (row.to_vec(), Ok(mark)));
+        let (mark, row) =
+            (SweepMark { has_entities: true, table: Table::Events, key: b"cart".to_vec() }, b"\x01\x04cart");
+        assert_eq!((mark.encode(), SweepMark::decode(row)), (row.to_vec(), Ok(mark)));
         for invalid in [&b""[..], b"\x01", b"\x02\x04", b"\x01\x01", b"\x01\xff"] {
-            assert!(Mark::decode(invalid).is_err(), "{invalid:?}");
+            assert!(SweepMark::decode(invalid).is_err(), "{invalid:?}");
         }
     }
 }

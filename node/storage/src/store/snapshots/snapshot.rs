@@ -14,7 +14,7 @@ use berth_shared::ids::{ShardId, Version};
 use berth_shared::seam::Spawner;
 
 use super::chunk::{CHUNK_BYTES_MAX, ChunkBuilder, Content, Lacking};
-use crate::store::background::removal::Mark;
+use crate::store::background::removal::RemovalMark;
 use crate::store::derived::{self, IndexOwners};
 use crate::store::extent::Extent;
 use crate::store::file::{self, Reading};
@@ -183,7 +183,8 @@ impl Source {
             && let Some((kind, key, row)) = rows.first()?
             && foreign_bytes < FOREIGN_BYTES_MAX
         {
-            let blanked = if kind == Table::Key { Mark::of_key(&self.removals, key)?.blanked(key, row)? } else { None };
+            let blanked =
+                if kind == Table::Key { RemovalMark::of_key(&self.removals, key)?.blanked(key, row)? } else { None };
             let row = blanked.as_deref().unwrap_or(row);
             if !self.holds(&mut owners, kind, &key[GENERATION_BYTES..])? || self.is_removed(kind, key)? {
                 foreign_bytes += key.len() + row.len();
@@ -215,7 +216,7 @@ impl Source {
             return Ok(false);
         }
 
-        let begins = Mark::read(&self.removals, &key)?.events_before;
+        let begins = RemovalMark::read(&self.removals, &key)?.events_before;
         let [first, last] = [next_event.max(begins), Version::MAX].map(|version| layout::events_key(&key, version));
         for row in self.events.range::<&[u8]>(first.as_slice()..=last.as_slice())? {
             let (key, row) = row?;
@@ -240,10 +241,10 @@ impl Source {
         if kind == Table::Earlier {
             let split = earlier::split_key(key);
             let (entity_key, version) = split.map_err(|error| Error::damaged(kind.name(), key, error))?;
-            return Ok(version < Mark::read(&self.removals, entity_key)?.events_before);
+            return Ok(version < RemovalMark::read(&self.removals, entity_key)?.events_before);
         }
         let Some(entity_key) = entity_of(kind, key)?.filter(|_| kind == Table::Events) else { return Ok(false) };
-        let begins = Mark::read(&self.removals, entity_key)?.events_before;
+        let begins = RemovalMark::read(&self.removals, entity_key)?.events_before;
         Ok(layout::first_version_of_events_key(key).is_ok_and(|first| first < begins))
     }
 
