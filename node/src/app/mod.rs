@@ -125,12 +125,10 @@ async fn begin(
     let metrics = Metrics::new(&identity.node.to_string(), program.reports())?;
     let guard = Arc::new(Guard::start(&config.admin_auth, &metrics.page, REFUSALS, "admin", &seams).await?);
     let endpoints = calls::endpoints(&config.endpoints, &registry, &metrics.page, &seams).await?;
-    let (stage_sender, stage) = watch::channel(Stage::default());
+    let ((stage_sender, stage), cluster) = (watch::channel(Stage::default()), config.cluster.clone());
     let (shutdown, drain) = (CancellationToken::new(), CancellationToken::new());
-    let cluster = config.cluster.clone();
     let (node, had_data, has_endpoints) = (identity.node, identity.hosted, !config.endpoints.is_empty());
     let tls = PortTls::start(&config.admin_tls, &seams).await?;
-    let certificates = watch_certificates(peer_expiry, tls.as_ref(), &metrics, &seams);
     let admin_url = notices::admin_url(&admin_address, config.address(), tls.is_some());
     let running = Node {
         config,
@@ -143,7 +141,7 @@ async fn begin(
         outside_seams: seams.clone(),
         tracing,
         guard,
-        certificates,
+        certificates: watch_certificates(peer_expiry, tls.as_ref(), &metrics, &seams),
         admin_url,
         identity,
         copy_wait: CopyWait::default(),
