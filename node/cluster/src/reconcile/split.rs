@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, try_join_all};
 use tokio::sync::watch;
 
-use berth_node_shard::maintenance::split::{Error, check_group, prepare_split, propose};
+use berth_node_shard::maintenance::split::{Error, check_group, prepare, propose};
 use berth_node_shard::table::{Replica, ShardTable};
 use berth_node_transport::peers::Peers;
 use berth_node_transport::wire::NodeRequest;
@@ -113,7 +113,7 @@ pub fn prepare_split(hosted: Option<Arc<Replica>>, part: Part) -> BoxFuture<'sta
         let hosted = hosted.ok_or("it has not opened its replica")?;
         let [_, upper] = part.halves().ok_or("the number of shards is at its limit")?;
         simulation::reach(SplitStep::Prepare, part);
-        prepare_split(&hosted.shard, part, hosted.shard.lacks_room()).await.map_err(|refusal| refusal.to_string())?;
+        prepare(&hosted.shard, part, hosted.shard.lacks_room()).await.map_err(|refusal| refusal.to_string())?;
         if hosted.group.expect_half(upper.shard()) {
             Ok(())
         } else {

@@ -73,7 +73,7 @@ pub enum Error {
 
 /// Checks that this replica can split `part` quickly, and does the expensive work in advance. It may be repeated or cancelled,
 /// and a split without it is only slower.
-pub async fn prepare_split(shard: &Shard, part: Part, disk_is_low: bool) -> Result<(), Refusal> {
+pub async fn prepare(shard: &Shard, part: Part, disk_is_low: bool) -> Result<(), Refusal> {
     if shard.part() != part {
         return Err(Refusal::OtherPart(shard.part()));
     }

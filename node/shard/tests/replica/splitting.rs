@@ -5,7 +5,7 @@ use std::sync::Arc;
 use berth_node_entity::Registry;
 use berth_node_shard::Shard;
 use berth_node_shard::maintenance::jobs::recounting::recount_keys;
-use berth_node_shard::maintenance::split::{Refusal, prepare_split};
+use berth_node_shard::maintenance::split::{Refusal, prepare};
 use berth_node_shard::maintenance::warming;
 use berth_node_shard::state::machine::Verdict;
 use berth_node_shard::state::residency::Residency;
@@ -264,7 +264,7 @@ async fn keys_survive_two_doublings_a_restart_and_a_move() {
         let mut shards = vec![first];
         for at in [0, 0, 1] {
             if is_prepared {
-                prepare_split(&shards[at], shards[at].part(), false).await.unwrap();
+                prepare(&shards[at], shards[at].part(), false).await.unwrap();
             }
             let upper = double(&shards[at]).await;
             shards.push(upper);
@@ -332,13 +332,13 @@ async fn preparing_is_refused_with_a_reason() {
     let (node, key) = (Node::on(SimulatedDisk::new(), 10_000).await, key_in(part(0, 1)));
     let shard = node.open(0);
     apply(&shard, Batch::new(TERM, (0..38).map(|number| record(&key, number, 1 + number)).collect())).await;
-    let refusal = async |part, disk_is_low| prepare_split(&shard, part, disk_is_low).await.unwrap_err();
+    let refusal = async |part, disk_is_low| prepare(&shard, part, disk_is_low).await.unwrap_err();
     assert!(matches!(refusal(part(0, 2), false).await, Refusal::OtherPart(found) if found == part(0, 1)));
     assert!(matches!(refusal(part(0, 1), true).await, Refusal::Disk));
     assert!(matches!(refusal(part(0, 1), false).await, Refusal::Keys(38)));
     // The first key expires.
     run(&shard, [record(&key, 99, LIFETIME + 1)]).await;
-    prepare_split(&shard, part(0, 1), false).await.unwrap();
+    prepare(&shard, part(0, 1), false).await.unwrap();
 }
 
 /// Three full segments and an open one. A busy entity gives the lower half three quarters of each.
@@ -356,7 +356,7 @@ async fn halves_count_only_their_own_keys() {
     let whole = lower.machine().window.segments.bytes().closed;
     let upper = double(&lower).await;
     for half in [&lower, &upper] {
-        while recount_keys(&half).await.unwrap() {}
+        while recount_keys(half).await.unwrap() {}
     }
     node.store.checkpoint().await.unwrap();
     let (restarted, other) = (node.killed().await, Node::new().await);
