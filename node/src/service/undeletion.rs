@@ -6,7 +6,7 @@ use berth_shared::protocol::message::Response;
 use berth_shared::protocol::peer::Reply;
 use berth_shared::views::undeletion_view::Ask;
 
-use super::{Service, refuse, send};
+use super::{Address, Service, refuse, send};
 use crate::shard::maintenance::undeleting::{self, Error};
 
 impl Service {
