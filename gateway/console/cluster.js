@@ -2,7 +2,16 @@
 
 import { call, gatewayNow } from "./api.js";
 import { nodeMap, shardTable } from "./cluster-map.js";
-import { changes, describeMove, describeProgress, describeShift, isRestoring, namer, silentOf, timesMean } from "./cluster-model.js";
+import {
+  changes,
+  describeMove,
+  describeProgress,
+  describeShift,
+  isRestoring,
+  namer,
+  silentOf,
+  timesMean,
+} from "./cluster-model.js";
 import { announce, h, render } from "./dom.js";
 import { count, duration, plural, rate, some, time } from "./format.js";
 import { nodeControls } from "./local-nodes.js";
