@@ -50,9 +50,10 @@ def spread_types() -> Iterator[str]:
             yield f"{file}:1: only lib.rs and state/ may implement `Shard`; write a function that takes the shard"
     for name, sources, files_max in FILES_MAX:
         files = implementing(name, sources)
+        # No file at all means that the type has moved, and this check would no longer see it.
         if not 1 <= len(files) <= files_max:
             names = ", ".join(str(file.relative_to(sources)) for file in files)
-            yield f"{sources}:1: `{name}` must be implemented in 1 to {files_max} files, not in [{names}]"
+            yield f"{sources}:1: `{name}` is implemented in {len(files)} files ({names}), but the limit is {files_max}"
 
 
 def upward_imports() -> Iterator[str]:

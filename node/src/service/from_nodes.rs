@@ -48,7 +48,7 @@ impl Service {
             Ok(NodeRequest::Members { shard }) => self.confirm_members(shard, reply),
             Ok(NodeRequest::Holdings { shards }) => {
                 let holdings = (self.holdings)(shards);
-                self.send_later(reply, async { Vec::from_iter(holdings.await.into_iter().map(Holding::unsplit)) });
+                self.send_later(reply, async { holdings.await.into_iter().map(Holding::unsplit).collect::<Vec<_>>() });
             }
             Ok(NodeRequest::FamilyHoldings { shards }) => self.send_later(reply, (self.holdings)(shards)),
             Ok(NodeRequest::FamilyIncarnation { shard }) => send(reply, &self.incarnations.latest_in_family(shard)),
