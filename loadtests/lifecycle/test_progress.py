@@ -17,9 +17,10 @@ def berth(programs, *words):
 
 @pytest.fixture
 def archive(programs, tmp_path):
-    """The archive of a cluster that has just been killed, so that a restore waits a minute for a sign of life."""
+    """The archive of a cluster that has just been killed, so that a restore waits for a sign of life."""
     place = str(tmp_path / "archive")
-    with Cluster(Shape(programs, nodes=1, shards=2, node_settings={"BERTH_ARCHIVE__URL": place}), tmp_path / "lost") as lost:
+    settings = {"BERTH_ARCHIVE__URL": place, "BERTH_ARCHIVE__INTERVAL": "15s"}
+    with Cluster(Shape(programs, nodes=1, shards=2, node_settings=settings), tmp_path / "lost") as lost:
         lost.command("counter", "visits", "add", {"by": 1})
         until("it is archived", lambda: berth(programs, "verify", "--from", place, "--entity", "counter/visits").returncode == 0)
         lost.kill_all()
@@ -71,7 +72,7 @@ def first_output(programs, archive, data, pipe, wanted):
 
 def test_a_terminal_gets_a_bar(programs, archive, tmp_path):
     written, output = first_output(programs, archive, tmp_path / "data", pty.openpty(), r"at most \d+ s left \[█.*\r")
-    assert "\n" not in written
+    assert not re.search(r"so far[^\r]*\r\n", written), "the bar stays in its line"
     assert not output
 
 

@@ -2,8 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_shared::net::outgoing::{self, Proxies};
+use berth_shared::net::tls::Trust;
+use berth_shared::process::config::Environment;
 use berth_shared::progress::{Meter, Progress, Work};
 use berth_shared::views::cluster_view::ClusterView;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
 use crate::support::delayed::delayed;
@@ -140,4 +144,28 @@ async fn a_rival_that_has_gone_is_soon_forgotten() {
     seams.spawner.sleep(Duration::from_secs(70)).await;
     assert!(!is_unusable().await);
     end(own).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_download_ends_only_by_silence() {
+    for (pause_seconds, is_whole) in [(100, true), (130, false)] {
+        let seams = Seams::simulated(1);
+        let (mut listener, spawner) = (seams.network.listen("storage:80").await.unwrap(), seams.spawner);
+        spawner.spawn(async move {
+            let mut stream = listener.accept().await?.0;
+            stream.read_u8().await?;
+            stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\n").await?;
+            for byte in *b"whole" {
+                spawner.sleep(Duration::from_secs(pause_seconds)).await;
+                stream.write_u8(byte).await?;
+            }
+            stream.read_to_end(&mut Vec::new()).await
+        });
+
+        let trust = Trust::system(&Environment::default(), &[], &seams).unwrap();
+        let client = outgoing::Client::new(trust, Proxies::default(), &seams);
+        let request = http::Request::get("http://storage/object").body(bytes::Bytes::new()).unwrap();
+        let answer = client.send_until_silent(request, 5, Duration::from_secs(120), spawner).await;
+        assert_eq!(answer.map(|answer| answer.unwrap().into_body()), is_whole.then(|| "whole".into()));
+    }
 }
