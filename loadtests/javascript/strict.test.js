@@ -35,7 +35,7 @@ const CHANGES = [
   "WORD.test('a b')", "WORD.exec('a b')", "WORD.lastIndex = 1", "'a'.replace(HERE, '')",
   "count++", "count = 1", "(count as number) += 1", "[count] = [1]", "({ count } = { count: 1 })", "({ a: count = 2 } = {})",
   "for (count of [1]);", "table ??= [1]", "legacy--", "Tally.total++", "Tally.seen.push(1)", "Bare.list.push(1)", "tally.sum = 1",
-  "Tally.prototype.more = 1", "helper.last = 1", "globalThis.last = 1", "globalThis.config.mode = 'b'", "globalThis.config = {}",
+  "Tally.prototype.more = 1", "helper.last = 1", "globalThis.last = 1", "(globalThis as any)['last']++", "globalThis.config.mode = 'b'", "globalThis.config = {}",
 ];
 /** Commands that must fail in a function on this line of lib/data.ts. */
 const INDIRECT = { "bump.closure()": 3, "bump.list()": 4, "bump.block()": 5, "bump.Secret.next()": 6, "bump.Secret.note()": 7 };
@@ -104,7 +104,7 @@ for (const [how, packages] of [["without esbuild", []], ["in a bundle", ["esbuil
   });
 }
 
-test("production fails the same commands, and logs their lines", async (context) => {
+test("production fails the same commands, and logs the line", async (context) => {
   const cluster = await startBerth({ args: ["--scripts"] });
   context.after(() => cluster.stop());
   assert.match(project(FILES)("deploy", "kinds", "--url", cluster.admin), /Deployment 1 serves box/);
@@ -112,8 +112,8 @@ test("production fails the same commands, and logs their lines", async (context)
   for (const [at, reply] of REPLIES.entries()) {
     const response = await fetch(`${cluster.url}/v1/entities/box/b${at}/c${at}`, { method: "POST" });
     assert.deepEqual([response.status, (await response.json()).reply ?? null], [at < FAILING.length ? 500 : 200, reply], BODIES[at]);
+    if (at === 0) await until("its line to be logged", () => cluster.gateway.log().includes(FAILING[0][1]));
   }
-  await until("the first line to be logged", () => cluster.gateway.log().includes(FAILING[0][1]));
 
   const seat = { "kinds/box.js": 'import { kind, t } from "berth"; kind({ name: "box", state: t.any(), initial: {}, commands: {}, events: {}, decide: {}, evolve: {} });' };
   assert.match(project(seat)("deploy", "kinds", "--dry-run", "--url", cluster.admin), /the project is no longer strict/);
@@ -123,7 +123,7 @@ test("packages keep their own caches", () => {
   const files = {
     ...FILES,
     "node_modules/modern/index.js": "let calls = 0; const seen = new Map(); export class Lazy { get() { return (this.value ??= seen.set(++calls, 1) && 2); } }",
-    "node_modules/old/index.js": "const state = (exports.state = { calls: 0 }); exports.one = () => (state.calls++, 1);",
+    "node_modules/old/index.js": "const state = (exports.state = { calls: 0 }); exports.one = () => (globalThis.running = ++state.calls, 1);",
     "kinds/box.ts": `import { kind, t } from "berth"; import { Lazy } from "modern"; import old from "old"; import table from "./table.json";
       const lazy = new Lazy(), seen = [0]; let calls = 0;
       export default kind({ name: "box", state: t.null(), initial: null, events: {}, evolve: {}, commands: { go: t.object({}), add: t.object({}) },

@@ -263,6 +263,6 @@ Object.defineProperties(globalThis, {
   __isFresh: { value: isFresh },
   __seal: { value: finishLoading },
   __spoil: { value: spoil },
-  __tidy: { value: () => !hasRefused() && !isSpoiled() && (native.isStrictProject || tidyGlobals()) },
+  __tidy: { value: () => !hasRefused() && !isSpoiled() && tidyGlobals() },
 });
 noteGlobals();

@@ -41,7 +41,7 @@ export function hold(more) {
   if (!isLoaded) for (const read of more) readers.push(read);
 }
 
-/** @type {<Value>(name: string, object?: Value) => Value | undefined} Precedes an assignment to a private static field. */
+/** @type {<Value>(name: string, object?: Value) => Value | undefined} Precedes an assignment to a global or a private static. */
 export function changing(name, object) {
   if (isLoaded) throw new Mistake(`the variable ${name} is assigned to; ${REMEDY}`);
   return object;
@@ -86,10 +86,10 @@ export function freezeModules(kinds) {
   const meet = (/** @type {unknown} */ value) => void (Object(value) === value && met.add(value));
   for (const read of readers) attempt(() => meet(read()));
   for (const object of met) {
+    // Packages such as Effect set globals for a moment. "berth/sealing" removes those after each command.
     if (object !== globalThis && !caches.has(object)) attempt(() => protect(object, meet));
   }
 
-  freeze(globalThis);
   readers = [];
   isLoaded = true;
   return [...met].filter((object) => typeof object === "object");

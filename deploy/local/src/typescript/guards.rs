@@ -119,15 +119,22 @@ impl<'a> Search<'a> {
         }
 
         for MemberExpr { obj, prop, .. } in members.iter().filter(|member| (self.is_own)(start(member.span))) {
-            match prop {
-                MemberProp::Ident(name) if obj.unwrap_parens().is_ident_ref_to("globalThis") => {
-                    self.held.push(format!("globalThis.{}", name.sym));
+            let is_global = obj.unwrap_parens().is_ident_ref_to("globalThis");
+            let name = match prop {
+                MemberProp::Ident(name) if is_global => {
+                    let name = format!("globalThis.{}", name.sym);
+                    self.held.push(name.clone());
+                    name
                 }
+                MemberProp::Computed(_) if is_global => "globalThis[key]".to_owned(),
                 MemberProp::PrivateName(field) if self.statics.iter().any(|name| *name == *field.name) => {
-                    self.texts.push((start(obj.span()), format!("berth$changing(\"#{}\",", field.name)));
-                    self.texts.push((end(obj.span()), ")".to_owned()));
+                    format!("#{}", field.name)
                 }
-                _ => {}
+                _ => continue,
+            };
+            if self.is_deferred {
+                self.texts.push((start(obj.span()), format!("berth$changing(\"{name}\",")));
+                self.texts.push((end(obj.span()), ")".to_owned()));
             }
         }
     }
