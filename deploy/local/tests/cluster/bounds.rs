@@ -6,8 +6,8 @@ use berth_node::entity::script::{Modules, STRICT_MODULE};
 use berth_shared::auth::ApiKey;
 use berth_shared::protocol::peer::Versions;
 use berth_shared::views::deployment_view::{Refusal, Upload};
-use berth_testkit::TestCluster;
 use berth_testkit::socket::Socket;
+use berth_testkit::{GATEWAY, TestCluster};
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
@@ -26,7 +26,6 @@ const KINDS: &str = r#"import { allow, kind, t } from "berth";
 const SALE: &str = r#"{"at":"2040-06-29T12:00:00Z","name":"Joe’s Café"}"#;
 const BOUND: &str = "at:le:2040-06-30";
 const ADVICE: &str = "write at:lt:2040-07-01 to include it";
-const GATEWAY: &str = "gateway:80";
 
 /// The name of a place, whether it has refused the condition, and its warning or its reason.
 type Seen = (String, bool, String);
@@ -118,12 +117,13 @@ async fn over_json(cluster: &TestCluster) -> Vec<Seen> {
 
 async fn over_mcp(cluster: &TestCluster) -> Vec<Seen> {
     let body: Value = serde_json::from_str(SALE).unwrap();
+    let version = cluster.get("/v1/entities/sale/a").await.json()["version"].take();
     let mut seen = Vec::new();
     for (tool, arguments) in [
-        ("query", json!({ "kind": "sale", "where": [BOUND] })),
+        ("find", json!({ "kind": "sale", "where": [BOUND] })),
         ("totals", json!({ "kind": "sale", "where": [BOUND] })),
         ("get", json!({ "kind": "sale", "id": "a", "until": [BOUND] })),
-        ("sale_put", json!({ "id": "a", "arguments": body, "until": [BOUND] })),
+        ("sale_put", json!({ "id": "a", "version": version, "arguments": body, "until": [BOUND] })),
     ] {
         let params = json!({ "name": tool, "arguments": arguments });
         let message = json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params }).to_string();
@@ -143,9 +143,10 @@ fn in_grpc<T>(place: &str, result: Result<tonic::Response<T>, tonic::Status>) ->
 
 async fn over_grpc(cluster: &TestCluster) -> Vec<Seen> {
     let channel = berth_testkit::http::channel(&cluster.seams, GATEWAY).await;
-    let mut queries = pb::queries_client::QueriesClient::new(channel.clone());
-    let mut references = pb::references_client::ReferencesClient::new(channel.clone());
-    let mut workflows = pb::workflows_client::WorkflowsClient::new(channel);
+    let origin = || "http://gateway".parse().unwrap();
+    let mut queries = pb::queries_client::QueriesClient::with_origin(channel.clone(), origin());
+    let mut references = pb::references_client::ReferencesClient::with_origin(channel.clone(), origin());
+    let mut workflows = pb::workflows_client::WorkflowsClient::with_origin(channel, origin());
 
     let (kind, id, command, until) = (|| "sale".into(), || "a".into(), || "put".into(), || vec![BOUND.to_owned()]);
     let conditions =
