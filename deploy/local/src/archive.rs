@@ -440,6 +440,14 @@ mod tests {
         cluster.shutdown().await.unwrap();
 
         let archive = Archive { from, at: None, keys: Keys::default() };
+        let (source, meter) = (source(&archive, false, &seams).await.unwrap().unwrap(), Meter::default());
+        let aside = tempfile::tempdir().unwrap();
+        let (disk, kinds) = (DirectoryDisk::open(aside.path()).unwrap(), Arc::new(Registry::built_in()));
+        let (store, _) = restore_aside(&source, &[ShardId(0)], &disk, "aside", kinds.clone(), &seams).await.unwrap();
+        Replay::run(&store, &[ShardId(0)], kinds, &meter).unwrap();
+        assert_eq!(meter.get(), Some(Work::Replay.count(Unit::Entities, 1, Some(1))));
+        store.close().await.unwrap();
+
         let arguments = VerifyArguments { archive, entity: None };
         let stranger = Registry::new().add(Stranger).unwrap();
         let unreadable = "1 cannot be replayed by this program, such as counter/a: an event 'added'";

@@ -203,6 +203,8 @@ async fn every_sort_passes_into_another_number_of_shards() {
         erased_later: Vec::new(),
     });
 
-    divide(&from, &restored, 3, &THIRDS, &target, &berth_shared::progress::Meter::default()).await.unwrap();
+    let meter = berth_shared::progress::Meter::default();
+    divide(&from, &restored, 3, &THIRDS, &target, &meter).await.unwrap();
+    assert!(meter.get().is_some_and(|count| count.done > 0 && count.total == Some(count.done)), "{meter:?}");
     assert_places(&target.store, &THIRDS, |sample| sample.after_restore);
 }
