@@ -36,8 +36,8 @@ macro_rules! template {
 const TEMPLATE: [(&str, &str); 9] = template!(
     "README.md",
     "package.json",
-    "kinds/berth.json",
     "kinds/seat.ts",
+    "kinds/berth.json",
     "kinds/seat.test.ts",
     "kinds/tsconfig.json",
     "page/index.html",
