@@ -24,6 +24,7 @@ class Bare { static list: number[] = []; }
 const tally = new Tally(), initial = { list: [] as number[] }; function helper() {}
 (globalThis as any).config = { mode: "a" };
 const rates = cache(new Map()), memo = cache({ table: null as number[] | null });
+const early = cache(new Map([["a", { list: [] }]])), slots = cache([[0]]), marks = cache(new Set()), byKey = cache(new WeakMap());
 `;
 /** Commands that must fail, each with the changing statement. */
 const CHANGES = [
@@ -36,6 +37,9 @@ const CHANGES = [
   "count++", "count = 1", "(count as number) += 1", "[count] = [1]", "({ count } = { count: 1 })", "({ a: count = 2 } = {})",
   "for (count of [1]);", "table ??= [1]", "legacy--", "Tally.total++", "Tally.seen.push(1)", "Bare.list.push(1)", "tally.sum = 1",
   "Tally.prototype.more = 1", "helper.last = 1", "globalThis.last = 1", "(globalThis as any)['last']++", "globalThis.config.mode = 'b'", "globalThis.config = {}",
+  "rates.set('a', { full: 1 }).get('a').full = 2", "rates.set('b', { deep: new Map() }).get('b').deep.set(1, 1)", "(memo.other = [1]).push(2)",
+  "early.get('a').list.push(1)", "slots[0].push(1)", "slots[slots.push({}) - 1].x = 1", "[...marks.add([])][0].push(1)",
+  "byKey.set(part, {}).get(part).x = 1",
 ];
 /** Commands that must fail in a function on this line of lib/data.ts. */
 const INDIRECT = { "bump.closure()": 3, "bump.list()": 4, "bump.block()": 5, "bump.Secret.next()": 6, "bump.Secret.note()": 7 };
@@ -60,6 +64,8 @@ const HARMLESS = {
   "['a b'.replaceAll(WORD, 'x'), 'a-b'.split(WORD), (PLAIN.lastIndex = 0), PLAIN.test('a')]": ["x x", ["", "-", ""], 0, true],
   "new Tally().add()": 1,
   "[rates.set('eur', 2).get('eur'), (memo.table ??= [7])[0]]": [2, 7],
+  "[rates.set('c', cache(new Map())).get('c').set(1, 1).size, rates.delete('c'), (memo.last = [1]), delete memo.last]": [1, true, [1], true],
+  "((key) => (byKey.set(key, 1), key.push(2), key))([1])": [1, 2],
 };
 
 const FIRST_LINE = HELD.split("\n").length + 2;

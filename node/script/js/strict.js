@@ -8,7 +8,7 @@ import { Mistake, Rejection, native, placeOf } from "berth/shared";
 
 const REMEDY =
   "in a strict project, commands cannot change what a module holds, because other entities would see it. Change a copy, keep " +
-  "the value in the state, or mark a deliberate cache with cache(…)";
+  "the value in the state, or mark a deliberate cache with cache(…), whose values can be replaced but not changed";
 /** The engine's messages about a frozen object. */
 const FROZEN = /is read-only|is not extensible|could not delete property|is not configurable/;
 
@@ -34,6 +34,10 @@ const DATA = new Set(
 /** @type {(() => unknown)[]} */
 let readers = [];
 const caches = new WeakSet();
+/** @type {object[]} The caches that the modules mark while they load. */
+let earlyCaches = [];
+/** The objects that commands have put into caches. */
+const cached = new WeakSet();
 let isLoaded = false;
 
 /** @type {(more: (() => unknown)[]) => void} Takes a reader for each variable of a scope that lasts. */
@@ -58,11 +62,58 @@ export const variable = (name, read, write) => ({
   },
 });
 
-/** @type {<Value>(value: Value) => Value} */
+/** @type {(value: any) => any} Commands may change the cache itself, but not the values in it. */
 export function markCache(value) {
   if (Object(value) !== value)
     throw new TypeError("cache takes an object, as in cache(new Map()) or cache({ table: null })");
-  caches.add(/** @type {object} */ (value));
+  if (caches.has(value)) return value;
+  caches.add(value);
+  if (isLoaded) valuesOf(value).forEach(freezeCached);
+  else earlyCaches.push(value);
+
+  if (!hasMembers(value)) return freezeArrivals(value);
+  const proxy = new Proxy(value, {
+    set: (target, key, member) => Reflect.set(target, key, freezeCached(member)),
+    defineProperty: (target, key, member) => (freezeCached(member.value), Reflect.defineProperty(target, key, member)),
+  });
+  caches.add(proxy);
+  return proxy;
+}
+
+/** @type {(cache: object) => boolean} True for an array or a plain object. */
+const hasMembers = (cache) => Array.isArray(cache) || [null, Object.prototype].includes(getPrototypeOf(cache));
+
+/** @type {(cache: any) => unknown[]} */
+function valuesOf(cache) {
+  if (cache instanceof Map || cache instanceof Set) return [...cache.values()];
+  return hasMembers(cache) ? ownKeys(cache).map((key) => getOwnPropertyDescriptor(cache, key)?.value) : [];
+}
+
+/** @type {(cache: any) => object} Makes a collection freeze each value that it takes. Keys stay as they are. */
+function freezeArrivals(cache) {
+  const wrap = (/** @type {string} */ name, /** @type {(...values: any[]) => unknown[]} */ frozen) => {
+    const method = cache[name];
+    const value = (/** @type {unknown[]} */ ...values) => method.apply(cache, frozen(...values));
+    if (method !== undefined) Reflect.defineProperty(cache, name, { value });
+  };
+  if (cache instanceof Set) wrap("add", (value) => [freezeCached(value)]);
+  if (cache instanceof Map || cache instanceof WeakMap) {
+    for (const name of ["set", "getOrInsert"]) wrap(name, (key, value, ...rest) => [key, freezeCached(value), ...rest]);
+    wrap("getOrInsertComputed", (key, compute) => [key, () => freezeCached(compute(key))]);
+  }
+  return cache;
+}
+
+/** @type {<Value>(value: Value) => Value} A module may still complete a value while it loads. */
+function freezeCached(value) {
+  if (!isLoaded || Object(value) !== value) return value;
+
+  /** @type {Set<any>} */
+  const met = new Set();
+  const meet = (/** @type {any} */ part) => void (Object(part) === part && !cached.has(part) && met.add(part));
+  meet(value);
+  protectAll(met, meet);
+  for (const object of met) cached.add(object);
   return value;
 }
 
@@ -85,14 +136,20 @@ export function freezeModules(kinds) {
   const met = new Set(kinds);
   const meet = (/** @type {unknown} */ value) => void (Object(value) === value && met.add(value));
   for (const read of readers) attempt(() => meet(read()));
+  for (const cache of earlyCaches) attempt(() => valuesOf(cache).forEach(meet));
+  protectAll(met, meet);
+
+  [readers, earlyCaches] = [[], []];
+  isLoaded = true;
+  return [...met].filter((object) => typeof object === "object");
+}
+
+/** @type {(met: Set<any>, meet: (value: unknown) => void) => void} `meet` adds the objects that these hold to `met`. */
+function protectAll(met, meet) {
   for (const object of met) {
     // Packages such as Effect set globals for a moment. "berth/sealing" removes those after each command.
     if (object !== globalThis && !caches.has(object)) attempt(() => protect(object, meet));
   }
-
-  readers = [];
-  isLoaded = true;
-  return [...met].filter((object) => typeof object === "object");
 }
 
 /** @type {(thrown: unknown) => unknown} Adds the remedy to the engine's error about a frozen object. */
