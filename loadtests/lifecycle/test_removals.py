@@ -1,5 +1,6 @@
 """Each way to remove an entity, against each way to see one and against a pending call. The kinds are in TypeScript."""
 
+import re
 import subprocess
 import threading
 
@@ -251,3 +252,23 @@ def test_scenarios_hold_expiries_too(programs, tmp_path):
     """)
     ended = subprocess.run([f"{programs}/berth", "test", str(tmp_path)], capture_output=True, text=True, check=False)
     assert ended.returncode == 0, ended.stdout + ended.stderr
+
+
+@pytest.mark.parametrize("words", [["test"], ["deploy", "--out", "release.json"]])
+def test_unguarded_calls_are_named(programs, tmp_path, words):
+    (tmp_path / "kinds").mkdir()
+    (tmp_path / "kinds/a.test.js").write_text('import { test } from "berth/test"; test("nothing", () => {});')
+    (tmp_path / "kinds/a.js").write_text("""import { kind, t } from "berth";
+        const define = (name, ...parts) =>
+          kind(Object.assign({ name, state: t.null(), initial: null, events: {}, evolve: {}, commands: {}, decide: {} }, ...parts));
+        const expires = { expiresAt: () => null }, guard = { deletable: () => true }, notifies = { endpoints: ["bank"] };
+        const waits = { ...notifies, commands: { paid: t.object({ result: t.callResult() }) }, internal: ["paid"], decide: { paid: () => ({}) } };
+        define("bare", expires, waits); define("guarded", expires, waits, guard); define("notifying", expires, notifies);
+        define("shop", expires); define("shop.bare", waits); define("shop.guarded", waits, guard); define("shopper", waits);
+        define("inn", expires, guard); define("inn.bare", waits);
+    """)
+    command = [f"{programs}/berth", words[0], "kinds", *words[1:]]
+    ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    named = re.findall(r"warning: kinds/a.js:4:\d+: the expiry of (\S+) would drop .* call of (\S+);", ended.stderr)
+    assert named == [("bare", "bare"), ("shop", "shop.bare")], ended.stderr

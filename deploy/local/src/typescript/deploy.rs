@@ -22,7 +22,7 @@ use tokio::runtime::Runtime;
 use super::compile::Compiler;
 use super::progress::{self, deployed, listed};
 use super::release::Release;
-use super::revivals;
+use super::{lost_results, revivals};
 use crate::admin_port::{Access, Address, Asking, Error, ask_within};
 use crate::output;
 
@@ -128,6 +128,7 @@ pub(crate) fn run(
     let kinds = || own.as_ref().cloned().map_err(|error| anyhow!("{error:#}"));
     let load = || Compiler::new(&kinds().ok()?).ok()?.load(&proposal.modules).ok();
     revivals::warn(&proposal.modules, load, |warning| release.show(warning));
+    lost_results::warn(&proposal.modules, load, |warning| release.show(warning));
 
     if let Some(out) = out {
         return match release.check(&kinds()?)? {

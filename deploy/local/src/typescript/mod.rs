@@ -12,6 +12,7 @@ mod guards;
 pub(crate) mod history;
 mod insertions;
 mod local_module;
+mod lost_results;
 #[cfg(feature = "typescript")]
 mod messages;
 mod mistake;
