@@ -3,6 +3,8 @@
 import re
 import subprocess
 import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -272,3 +274,25 @@ def test_unguarded_calls_are_named(programs, tmp_path, words):
     assert ended.returncode == 0, ended.stdout + ended.stderr
     named = re.findall(r"warning: kinds/a.js:4:\d+: the expiry of (\S+) would drop .* call of (\S+);", ended.stderr)
     assert named == [("bare", "bare"), ("shop", "shop.bare")], ended.stderr
+
+
+def test_waiting_users_learn_of_an_expiry(cluster):
+    family = Family(cluster, "waiting")
+
+    def wait(caller, method, path):
+        client = Client(cluster.address, {"authorization": f"Bearer {caller}", "prefer": "wait=8"})
+        answer = client.send(method, f"/v1/entities/{path}?until=secret:eq:never", {} if method == "POST" else None)
+        return answer.status, answer.json(), time.monotonic()
+
+    with ThreadPoolExecutor() as pool:
+        item = family.paths["item"]
+        asked = [("ann", "GET", item), ("ann", "POST", f"{item}/use"), ("bob", "GET", item), ("bob", "GET", f"{item}0")]
+        waits = [pool.submit(wait, *each) for each in asked]
+        # Nothing shows that a wait has begun.
+        time.sleep(2)
+        family.remove("expiry", "item")
+        read, command, stranger, absent = (each.result() for each in waits)
+
+    assert read[0] == 410 and command[0] == 202 and "state" not in command[1]
+    assert stranger[:2] == (202, absent[1] | {"id": family.item_id})
+    assert max(read[2], command[2]) + 1 < stranger[2]

@@ -35,6 +35,8 @@ use crate::traffic;
 /// Time before the deadline at which a wait ends, so that the response arrives in time. At most a quarter of the request's time.
 const MARGIN: TimeLimit = TimeLimit::from_millis(250).plus_trips(2);
 
+const GONE: &str = "the entity was deleted, or hidden from this caller, while the request waited";
+
 /// An admitted wait with checked conditions. Nothing can refuse it any more, so it is made before its command is sent.
 #[derive(Debug)]
 pub(crate) struct Wait<'a> {
@@ -198,8 +200,12 @@ impl<N: Nodes> StateWaits<N> {
                     Snapshot::State(tag, state) => {
                         (seen.tag, seen.is_met, seen.state) = (tag, wait.until.is_met(&state), Some(state));
                     }
-                    Snapshot::Absent => seen.state = None,
-                    Snapshot::Stale => {}
+                    // A user's rule may rest on the state, which a deletion takes away. That looks like any other loss of access.
+                    Snapshot::Absent if seen.state.is_some() => {
+                        seen.state = None;
+                        return Err(Problem::new(Code::Deleted, GONE));
+                    }
+                    Snapshot::Absent | Snapshot::Stale => {}
                     Snapshot::Deleted(tag) => {
                         (seen.tag, seen.state) = (tag, None);
                         return Err(Problem::new(Code::Deleted, "the entity was deleted while the request waited"));
