@@ -245,11 +245,16 @@ def test_expired_holders_keep_no_value(cluster):
 def test_scenarios_hold_expiries_too(programs, tmp_path):
     (tmp_path / "cart.ts").write_text(CART)
     (tmp_path / "cart.test.ts").write_text("""
-        import { scenario, test } from "berth/test";
+        import { equal, scenario, test, world } from "berth/test";
         import cart from "./cart.ts";
         test("a payment holds the expiry back", () => {
           const late = scenario(cart).when("pay").whenTimePasses(5000).thenVersion(1);
-          late.whenCallEnds("paid", { response: { status: 200, body: {} } }).thenVersion(2).whenTimePasses(1).thenDeleted();
+          late.whenCallEnds("paid", { response: { status: 200, body: {} } }).thenDeleted().thenVersion(3);
+        });
+        test("a world shows only what is held", () => {
+          const paid = world().when("cart/held", "pay").when("cart/paid", "pay");
+          const { entities } = paid.whenCallEnds("cart/paid", "paid", { response: { status: 200, body: {} } }).whenClockMoves(5000);
+          equal(entities.all(cart).map(([id]) => id), ["held"]);
         });
     """)
     ended = subprocess.run([f"{programs}/berth", "test", str(tmp_path)], capture_output=True, text=True, check=False)

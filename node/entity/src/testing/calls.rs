@@ -106,11 +106,19 @@ impl Runner {
     fn run_result(&mut self, message: &Message, effects: &mut Effects) -> Result<bool, Error> {
         (self.runs_result, self.is_obstructed) = (true, false);
         // An expiry that no guard holds back drops the result.
-        let received = match self.expire_overdue(effects) {
+        let expired = self.expire_overdue(effects);
+        let was_held = self.overdue().next().is_some();
+        let received = match expired {
             Ok(_) if self.exists => self.receive(&self.key.clone(), message, effects).map(drop),
             expired => expired.map(drop),
         };
         self.runs_result = false;
-        received.map(|()| !self.is_obstructed)
+        received?;
+
+        let has_ended = !self.is_obstructed;
+        if has_ended && was_held {
+            self.expire_overdue(effects)?;
+        }
+        Ok(has_ended)
     }
 }

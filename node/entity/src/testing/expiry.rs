@@ -1,13 +1,27 @@
 //! The runner's rules for expiry: which entities it deletes, which a guard keeps, and which users learn that they are too late.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use berth_types::event::EventBody;
 use bytes::Bytes;
 
 use super::runner::{Effects, Error, Runner};
 use super::users::Caller;
-use crate::EntityKey;
 use crate::access::{Audience, Standing};
 use crate::family::Life;
+use crate::{EntityKey, Timestamp};
+
+/// The entities that a node would call deleted by `now`, although no step has deleted them yet.
+pub(super) fn expired_among(runners: &BTreeMap<EntityKey, Runner>, now: Timestamp) -> BTreeSet<EntityKey> {
+    let mut expired = BTreeSet::new();
+    for overdue in runners.values().filter(|runner| runner.is_overdue(now)) {
+        let going: Vec<_> = runners.values().filter(|runner| runner.exists_from(&overdue.key)).collect();
+        if matches!(overdue.is_held_by(going.iter().copied(), now), Ok(false)) {
+            expired.extend(going.iter().map(|runner| runner.key.clone()));
+        }
+    }
+    expired
+}
 
 impl Runner {
     /// Deletes the entities of the family whose expiry has come and is not held back. Returns true if there were any.
@@ -44,24 +58,31 @@ impl Runner {
         Ok(state.map(|state| self.kind.state_json(state)).transpose()?)
     }
 
+    /// The entities of the family whose expiry has come.
+    pub(super) fn overdue(&self) -> impl Iterator<Item = &Self> {
+        self.relatives.values().chain([self]).filter(|it| it.is_overdue(self.now) && it.key.root() == self.key.root())
+    }
+
+    fn is_overdue(&self, now: Timestamp) -> bool {
+        self.expiry.is_some_and(|at| at <= now)
+    }
+
     fn first_expired(&self) -> Result<Option<EntityKey>, Error> {
-        let is_overdue = |it: &&Self| it.expiry.is_some_and(|at| at <= self.now) && it.key.root() == self.key.root();
-        let mut overdue: Vec<_> = self.relatives.values().chain([self]).filter(is_overdue).collect();
+        let mut overdue: Vec<_> = self.overdue().collect();
         overdue.sort_by_key(|runner| runner.expiry);
 
         for runner in overdue {
-            if !self.holds_back(runner)? {
+            if !runner.is_held_by(self.existing_from(&runner.key), self.now)? {
                 return Ok(Some(runner.key.clone()));
             }
         }
         Ok(None)
     }
 
-    /// True if `overdue` or a descendant waits for a call, and the guard of either objects.
-    fn holds_back(&self, overdue: &Self) -> Result<bool, Error> {
-        let waits = |it: &&Self| it.has_calls_at(self.now) || it.runs_result || !it.parked_results.is_empty();
-        for caller in self.existing_from(&overdue.key).filter(waits) {
-            if !caller.kind.deletable(&caller.state)? || !overdue.kind.deletable(&overdue.state)? {
+    /// True if one of `going`, which are this entity and its descendants, waits for a call, and the guard of either objects.
+    fn is_held_by<'a>(&self, going: impl Iterator<Item = &'a Self>, now: Timestamp) -> Result<bool, Error> {
+        for caller in going.filter(|it| it.has_calls_at(now) || it.runs_result || !it.parked_results.is_empty()) {
+            if !caller.kind.deletable(&caller.state)? || !self.kind.deletable(&self.state)? {
                 return Ok(true);
             }
         }
@@ -70,7 +91,10 @@ impl Runner {
 
     /// The entity with this key and its descendants, as far as they exist.
     fn existing_from<'a>(&'a self, key: &'a EntityKey) -> impl Iterator<Item = &'a Self> {
-        let all = self.relatives.values().chain([self]);
-        all.filter(move |runner| runner.exists && runner.key.lineage().any(|member| member == *key))
+        self.relatives.values().chain([self]).filter(move |runner| runner.exists_from(key))
+    }
+
+    fn exists_from(&self, key: &EntityKey) -> bool {
+        self.exists && self.key.id().starts_with(key.id()) && self.key.lineage().any(|member| member == *key)
     }
 }

@@ -199,12 +199,12 @@ impl User {
 
 /// `{"states": [[kind, id, state]], "accepted": [[kind, id, command, body]]}`, with states and bodies as text.
 fn entities_json(entities: &Entities) -> Value {
-    let state = |(key, runner): (&crate::EntityKey, &crate::testing::runner::Runner)| {
-        let state = runner.exists.then(|| runner.state_json().ok()).flatten()?;
-        Some(json!([key.kind(), key.id(), String::from_utf8_lossy(&state)]))
+    let state = |runner: &crate::testing::runner::Runner| {
+        let state = runner.state_json().ok()?;
+        Some(json!([runner.key.kind(), runner.key.id(), String::from_utf8_lossy(&state)]))
     };
     let accepted = entities.accepted.iter().map(|(to, command, _, body)| json!([to.kind(), to.id(), command, body]));
-    let states: Value = entities.runners.iter().filter_map(state).collect();
+    let states: Value = entities.existing().filter_map(state).collect();
     json!({ "states": states, "accepted": accepted.collect::<Value>() })
 }
 

@@ -1,6 +1,6 @@
 //! The entities of a world, as its invariants read them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde_json::Value;
@@ -16,6 +16,9 @@ pub struct Entities {
     pub(in crate::testing) runners: BTreeMap<EntityKey, Runner>,
     /// The receiver, name, body and written body of each accepted command of a client, oldest first.
     pub(in crate::testing) accepted: Vec<(EntityKey, String, Value, String)>,
+    /// Those that have expired, but are not deleted yet. Invariants still see them, because the messages about their deletion are
+    /// not sent yet either.
+    pub(in crate::testing) expired: BTreeSet<EntityKey>,
 }
 
 impl Entities {
@@ -50,8 +53,8 @@ impl Entities {
         own.filter_map(|runner| Some(format!("\n  {}: {}", runner.key, shown(&runner.state_value()?)))).collect()
     }
 
-    fn existing(&self) -> impl Iterator<Item = &Runner> {
-        self.runners.values().filter(|runner| runner.exists)
+    pub(in crate::testing) fn existing(&self) -> impl Iterator<Item = &Runner> {
+        self.runners.values().filter(|runner| runner.exists && !self.expired.contains(&runner.key))
     }
 }
 

@@ -10,6 +10,7 @@ use serde_json::json;
 use super::Entities;
 use crate::message::Written;
 use crate::system::unique::UniqueValue;
+use crate::testing::expiry::expired_among;
 use crate::testing::runner::{Effects, Error, Runner};
 use crate::testing::step::{Done, Fault, KeyOrder, Step, Stop};
 use crate::testing::watch::{Invariant, Watch};
@@ -88,6 +89,7 @@ impl Network {
     pub(in crate::testing) fn take(&mut self, step: &Step) -> Result<Done, Stop> {
         let done = self.run(step)?;
         while self.retry_result()? {}
+        self.entities.expired = expired_among(&self.entities.runners, self.now);
         Ok(done)
     }
 
@@ -319,6 +321,7 @@ impl Network {
 
     /// Checks the invariants that are due, unless nothing has changed since their last check.
     fn check(&mut self) -> Result<(), Stop> {
+        self.entities.expired.clear();
         let is_changed = std::mem::take(&mut self.is_unchecked[0]);
         let is_at_rest = self.is_at_rest() && std::mem::take(&mut self.is_unchecked[1]);
         self.has_rested |= is_at_rest && !self.entities.accepted.is_empty();
