@@ -75,6 +75,12 @@ kind({
   unique: [{ field: "name", claimedFrom: "wanted", answer: "claimed" }],
   expiresAt: ({ until }) => until,
 });
+
+kind({
+  name: "note", state: t.null(), initial: null, commands: { open: nothing, fail: nothing }, events: { set: nothing }, evolve: { set: () => null },
+  decide: { open: () => set({}), fail: () => { throw new Error("planted"); } },
+  access: [allow.run(["open", "fail"], "new")],
+});
 """
 # The method, and the rest of the path.
 REMOVALS = {
@@ -301,3 +307,16 @@ def test_waiting_users_learn_of_an_expiry(cluster):
     assert read[0] == 410 and command[0] == 202 and "state" not in command[1]
     assert stranger[:2] == (202, absent[1] | {"id": family.item_id})
     assert max(read[2], command[2]) + 1 < stranger[2]
+
+
+def berth(cluster, programs, *words):
+    command = [f"{programs}/berth", *words, "--url", "http://{}:{}".format(*cluster.gateway.admin)]
+    ended = subprocess.run(command, capture_output=True, text=True, check=False)
+    return ended.stdout + ended.stderr
+
+
+def test_creations_are_not_logged_as_refused(cluster, programs):
+    ann = Client(cluster.address, {"authorization": "Bearer ann"})
+    assert [ann.send("POST", f"/v1/entities/note/{name}/{name}", {}).status for name in ("open", "fail")] == [200, 500]
+    until("the failure is logged", lambda: "failed" in berth(cluster, programs, "logs", "--kind", "note"))
+    assert "refused" not in berth(cluster, programs, "logs", "--kind", "note")

@@ -11,6 +11,7 @@ use berth_node_entity::family::RunStep;
 use berth_shared::key::EntityKey;
 use berth_shared::kind_log::{self, Collector, Line, Occasion};
 use berth_shared::problem::Code;
+use berth_shared::protocol::access::WOULD_CREATE;
 use berth_shared::protocol::message::Response;
 use berth_shared::seam::BootInstant;
 use berth_shared::telemetry::{EnteredSpan, Loss, TimedSpan, TraceContext, Traceparent};
@@ -83,6 +84,8 @@ struct Notes {
     answered: Option<(BootInstant, Ending)>,
     /// True if the command's record only puts it into a backlog.
     is_enqueued: bool,
+    /// True if the gateway is told to charge its caller for a creation. The attempt after that gets the report.
+    awaits_quota: bool,
     sender: Option<Box<str>>,
     failure: Option<Box<Failure>>,
     lines: Vec<Line>,
@@ -216,6 +219,7 @@ impl OpenReport {
             _ => ending_of(response),
         };
         notes.answered = Some((self.now(), ending));
+        notes.awaits_quota = matches!(response, Response::Refused(refusal) if refusal.detail == WOULD_CREATE);
     }
 
     pub(crate) fn end_as_repetition(self) {
@@ -262,9 +266,9 @@ impl Drop for Inner {
         let unanswered = || (self.shard.seams.clock.now(), (Outcome::Unknown, None));
         let (ended, (outcome, reason)) = notes.answered.take().unwrap_or_else(unanswered);
         notes.end_commit(ended);
-        if notes.is_enqueued && outcome == Outcome::Postponed {
+        if notes.awaits_quota || (notes.is_enqueued && outcome == Outcome::Postponed) {
             if let Some(own) = &self.span {
-                own.span.rename("join backlog".to_owned());
+                own.span.rename(if notes.awaits_quota { "check creation" } else { "join backlog" }.to_owned());
             }
             return;
         }
