@@ -233,6 +233,7 @@ def test_only_owners_learn_of_an_expiry(cluster, part, status):
 
     owner, stranger, server = (family.send(caller, "POST", "{item}/use") for caller in ("ann", "bob", "server"))
     assert (owner.status, owner.json()["reason"]) == (server.status, server.json()["reason"]) and owner.status == status
+    assert owner.json()["detail"].startswith("the entity has expired") == (part == "item")
     absent = family.send("bob", "POST", "{item}0/use")
     assert (stranger.status, stranger.json()["detail"]) == (403, absent.json()["detail"])
 
@@ -320,3 +321,15 @@ def test_creations_are_not_logged_as_refused(cluster, programs):
     assert [ann.send("POST", f"/v1/entities/note/{name}/{name}", {}).status for name in ("open", "fail")] == [200, 500]
     until("the failure is logged", lambda: "failed" in berth(cluster, programs, "logs", "--kind", "note"))
     assert "refused" not in berth(cluster, programs, "logs", "--kind", "note")
+
+
+def test_trials_do_not_count_held_entities(cluster, bank):
+    families = [Family(cluster, f"tried-{guarded}", guarded) for guarded in (False, True)]
+    for family in families:
+        bank.gates[family.item_id] = threading.Event()
+        assert family.send("server", "POST", "{item}/pay").status == 200
+
+    _, answer = cluster.offer(KINDS.replace("({ until }) => until || null", "({ until, paying }) => (paying ? 1e12 : until || null)"))
+    for family in families:
+        bank.gates[family.item_id].set()
+    assert re.search(r"deletes 1 of \d+ tried entities at once, such as shop.shelf.item/tried-False", str(answer)), answer

@@ -17,6 +17,7 @@ use crate::entity::{Registry, Timestamp};
 use crate::rehearse::judge::{self, Case, Folded, Harm, Outline};
 use crate::shard::Shard;
 use crate::shard::executor::migration_step::{SLICE_BYTES, SLICE_EVENTS};
+use crate::shard::messaging::agenda::{self, Removal};
 use crate::store;
 
 /// The entities that a node looks at for a question that does not need all of them.
@@ -166,7 +167,9 @@ impl Search {
 
         Ok(match question {
             Question::FirstTimers | Question::Timers if harm.rings_at_once => (Tally::Harmed, Vec::new()),
-            Question::Expiry if harm.expires_at_once => (Tally::Harmed, Vec::new()),
+            Question::Expiry if harm.expires_at_once && !self.is_held(shard, key, &state) => {
+                (Tally::Harmed, Vec::new())
+            }
             Question::Migration => {
                 let loss = question.count(kind, if harm.has_empty_field { Tally::Misplaced } else { Tally::Dropped });
                 let losses = harm.dropped.keys().map(|pointer| format!("{loss}{pointer}"));
@@ -177,6 +180,11 @@ impl Search {
             Question::Unique => (Tally::Fine, newly_unique.into_iter().map(of_member).collect()),
             _ => (Tally::Fine, Vec::new()),
         })
+    }
+
+    /// True if the entity waits for a call of its own, and the proposed guard objects. It does not look at descendants. Blocks.
+    fn is_held(&self, shard: &Shard, key: &EntityKey, state: &State) -> bool {
+        waits_for_call(shard, key) && matches!(self.proposed.deletable(state), Ok(false))
     }
 
     /// Runs only the scripts that the question is about, and has the results judged. Blocks.
@@ -222,6 +230,15 @@ impl Search {
         self.has_found_harm |= tally == Tally::Harmed;
         add(counts, self.question.count(self.kind(), tally), example);
     }
+}
+
+/// Calls from before a deletion of the entity do not count.
+fn waits_for_call(shard: &Shard, key: &EntityKey) -> bool {
+    let (prefix, machine) = (agenda::calls_of(key), shard.machine());
+    let rows: Vec<_> = machine.agenda.calls.under(&prefix).collect();
+    let mut calls = rows.iter().filter(|row| agenda::is_of_call(row)).filter_map(|row| agenda::number_of(row));
+    calls.any(|call| Removal::since(call.time_micros(), rows.iter().copied()).is_none())
+        || machine.agenda.has_parked_result(key)
 }
 
 /// An example for a count of failures.

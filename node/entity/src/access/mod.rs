@@ -40,7 +40,7 @@ use shape::Shape;
 pub const FORBIDDEN_DETAIL: &str = "no access rule of the kind allows this caller to do that with this entity";
 /// Code of the rejection for a command to a deleted entity whose id [cannot be reused](Access::retires_ids).
 pub const RETIRED: &str = "id-retired";
-pub const RETIRED_DETAIL: &str = "the entity was deleted, and this kind does not reuse ids until they are \
+pub const RETIRED_DETAIL: &str = "the entity was deleted or has expired, and this kind does not reuse ids until they are \
      forgotten; use another id or, unless it has expired, ask an operator to run berth undelete. \
      Erasing the entity frees its id, but destroys its data for good, also in backups";
 

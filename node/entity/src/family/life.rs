@@ -38,10 +38,10 @@ pub fn retirement() -> Rejected {
     Rejected { reason: RETIRED, detail: RETIRED_DETAIL.to_owned() }
 }
 
-/// The rejection for an end user whom the rules allowed a command until its entity expired, if its kind does not retire ids. A
+/// The rejection for an end user whom the rules allowed a command until its entity expired. Unless the id is retired, a
 /// server's command would create the entity again, which this user may not.
 pub fn too_late() -> Rejected {
-    let detail = "the entity has expired, and no access rule allows this caller to use its id again";
+    let detail = "the entity has expired, and this caller cannot use its id again";
     Rejected { reason: RETIRED, detail: detail.to_owned() }
 }
 

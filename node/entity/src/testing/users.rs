@@ -168,9 +168,8 @@ impl Runner {
             return Ok(false);
         }
 
-        // A user who is too late gets the outcome of a server's request, unless that would create the entity again.
-        let is_refused = self.is_orphan() || family::retired(&self.registry, &*self.kind, self.life()).is_some();
-        if command.is_some() && !is_refused {
+        // A user who is too late is told so. An orphan and a deletion get the outcome of a server's request.
+        if command.is_some() && !self.is_orphan() {
             let rejected = family::too_late();
             effects.reject(rejected.reason, rejected.detail);
             return Ok(false);

@@ -195,8 +195,8 @@ impl<'a> Kin<'a> {
             return Ok(Some(Verdict::refused(view, Status::NotFound, NO_PARENT_DETAIL, NO_PARENT)));
         }
         let is_retired = view.life == Life::Deleted && command.is_run() && self.retires_id(command)?;
-        let too_late = || (!is_allowed).then(family::too_late);
-        Ok(decide::refusal_by_version(view, command, || is_retired.then(family::retirement).or_else(too_late)))
+        let retirement = || is_retired.then(family::retirement);
+        Ok(decide::refusal_by_version(view, command, || (!is_allowed).then(family::too_late).or_else(retirement)))
     }
 
     /// True if the command's entity cannot begin again after a deletion. A removed kind gets no new entities, so the store has all.
