@@ -8,7 +8,7 @@ use berth_shared::process::config::ByteSize;
 use parking_lot::Mutex;
 
 use super::cluster::{Cluster, SHARDS};
-use crate::support::{Call, Caller, is_settled};
+use crate::support::{Call, Caller};
 
 /// Watches one node's disk.
 #[derive(Debug)]
@@ -69,11 +69,10 @@ async fn nodes_take_turns_after_an_erasure() {
 async fn giving_replicas_away_starts_no_rewrite() {
     let (mut cluster, rewriters, _) = watched(None).await;
     cluster.join().await;
-    let nodes: Vec<_> = cluster.running().collect();
-    cluster.until("it has its share", async || !nodes[3].parts().is_empty() && is_settled(&nodes, SHARDS)).await;
+    let has_given_away = async || cluster.running().take(3).any(|node| node.parts().len() < SHARDS.into());
+    cluster.until("a replica is given away", has_given_away).await;
     cluster.pass(80).await;
 
-    assert!(nodes[..3].iter().any(|node| node.parts().len() < SHARDS.into()), "no replica was given away");
     assert_eq!(*rewriters.lock(), [0; 0]);
 }
 
