@@ -205,7 +205,8 @@ impl Executor {
         loop {
             self.queue.return_from_turns(self.scheduler.take_overdue(&*self.basis.seams.clock));
 
-            // A node that does not lead may always run a round, because that only refuses its commands.
+            // A node that does not lead may always run a round, because that only refuses its commands. This holds
+            // during a pause too, so a hand-off releases the waiting commands as soon as it gives up the lease.
             let has_settled = self.basis.speculation.in_flight_len() == 0 && self.answering.is_empty();
             // In this order, because a split is proposed during a pause, and may outlast it.
             let is_paused =
@@ -292,6 +293,7 @@ impl Executor {
         }
     }
 
+    /// Answers the commands in the queue and in the scheduler with `WrongOwner`, so that their gateways retry them.
     fn refuse_undecided(&mut self) {
         let undecided = self.scheduler.take_all().into_iter().chain(self.queue.take_all());
         undecided.for_each(|queued| queued.into_answer().refuse_as_not_owner());

@@ -51,7 +51,8 @@ impl Retries {
         loaded: &Loaded,
         queue: &mut CommandQueue,
     ) -> Option<Command> {
-        // An attempt of a request that is still in flight waits for that, and then finds its outcome below.
+        // An attempt of a request that is still in flight waits for that. `Executor::batch_finished` queues it again,
+        // and it then finds the outcome below if the record was applied. Another request with the same key is refused.
         let running = command.scopes().find(|scope| basis.speculation.running(scope).is_some());
         if let Some(running) = running.and_then(|scope| basis.speculation.running(&scope)) {
             if !command.is_request(running.fingerprint) {

@@ -9,8 +9,8 @@ use super::sequences::Senders;
 use crate::state::time::ShardTime;
 
 impl Executor {
-    /// Starts a new term without speculation. Everything of earlier terms is settled by then, because this node leads only once
-    /// it has applied its own blank entry.
+    /// Reacts to both the loss and the gain of leadership. A new term starts without speculation. Everything of earlier
+    /// terms is settled by then, because this node leads only once it has applied its own blank entry.
     ///
     /// The answers in flight are abandoned at once: the group may keep its callbacks for as long as a partition lasts, while
     /// the gateways could already learn the outcome from the next owner.

@@ -47,7 +47,7 @@ pub struct Speculation {
     keys: HashMap<BatchNumber, Vec<(Scope, EntityKey)>>,
 }
 
-/// A request whose record is proposed and not yet applied.
+/// A request whose record is in a batch that has not ended. That batch may not have been proposed yet.
 #[derive(Debug)]
 pub struct Running {
     pub fingerprint: Fingerprint,

@@ -1,6 +1,6 @@
-//! Hands a shard over to another of its replicas, with only a short pause for clients: accepted commands are answered here, and
-//! new ones wait. A hand-off does not start if it is bound to fail, its preparation has little time, and after any failure
-//! decisions continue here.
+//! Hands a shard over to another of its replicas, with only a short pause for clients: commands in flight are answered
+//! here, and undecided ones wait. A hand-off does not start if it is bound to fail, and its preparation has little
+//! time. If the preparation fails, decisions continue here. If the offer fails, this node must be elected again first.
 
 use std::time::Duration;
 
@@ -59,7 +59,8 @@ pub async fn hand_off(group: &dyn Group, pause: &Pause, to: NodeId, seams: &Seam
         Some(false) | None => return Err(Error::NotReached(to)),
     }
 
-    // Once the pause ends, the waiting commands get `WrongOwner`, or are decided here if the transfer has failed.
+    // The transfer begins by giving up the lease. From then on the waiting commands get `WrongOwner`, although the
+    // pause lasts, and even if the transfer fails.
     let taken = group.transfer(to).await;
     let pause = seams.clock.now().since(begun);
     drop(paused);
