@@ -170,7 +170,15 @@ impl Staging {
         let head =
             ShardHead { generation: reservation.generation, installed: head.applied, shared: None, ..head.clone() };
         let (shared, applied) = (store.shared.clone(), head.applied);
-        let answer = shared.queue.lock().install(reservation.shard, head)?;
+        let answer = {
+            let mut queue = shared.queue.lock();
+            // The snapshot may include erasures of what it replaces, and does not tell how old they are. They are noted under the
+            // queue's lock, so that the checkpoint which installs it saves the note first.
+            if queue.head(reservation.shard).is_some_and(|head| head.applied.is_some()) {
+                shared.note_in_all_files();
+            }
+            queue.install(reservation.shard, head)?
+        };
         shared.work.notify_one();
         answer.await.unwrap_or_else(|_| Err(shared.stopped()))?;
         Ok(Installed { shared, reservation, applied, outcomes, agenda })
@@ -203,14 +211,7 @@ impl Installed {
     ///
     /// Does not wait, so that a caller that keeps state of the shard in memory can switch both under one lock.
     pub fn publish(self) -> ShardHead {
-        let shard = self.reservation.shard;
-        // The snapshot may include erasures of what it replaces, and does not tell how old they are.
-        let replaces = self.shared.queue.lock().head(shard).is_some_and(|head| head.applied.is_some());
-        if replaces {
-            self.shared.note_in_all_files();
-        }
-
-        let head = self.shared.queue.lock().publish(shard).unwrap_or_default();
+        let head = self.shared.queue.lock().publish(self.reservation.shard).unwrap_or_default();
         self.shared.work.notify_one();
         head
     }

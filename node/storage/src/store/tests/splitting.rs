@@ -224,7 +224,7 @@ async fn listings_and_snapshots_pass_foreign_rows_in_bounded_steps() {
 async fn a_snapshot_of_a_half_does_not_read_its_sibling() {
     let disk = SimulatedDisk::new();
     let store = open_with(&disk, Config { cache_bytes: 1 << 20, ..idle_config() }).await;
-    let entities = (0..1000).map(|number| added(&number.to_string(), 1, 1, 7500));
+    let entities = ids_in(Part::first_of(4, SHARD).unwrap(), "").take(1000).map(|id| added(&id, 1, 1, 7500));
     store.write(changes(1, entities.collect())).await.unwrap();
     split(&store, 2).await.publish();
     pass(Duration::from_secs(1)).await;
