@@ -40,6 +40,11 @@ impl<R: Runtime> ShardLog<R> {
         Self { shard, journal, revoked: Arc::default(), runtime: PhantomData }
     }
 
+    /// Index of the last purged entry; 0 if there is none.
+    pub(super) fn purged(&self) -> u64 {
+        self.journal.log_state(self.shard).last_purged.map_or(0, |purged| purged.index)
+    }
+
     /// Reads the payload of an entry that `entries_stream` has returned as blank.
     pub(super) async fn payload_of(&self, id: LogId) -> io::Result<EntryPayload<Proposal, Membership>> {
         match self.journal.entries(self.shard, id.index..id.index + 1).await?.pop() {

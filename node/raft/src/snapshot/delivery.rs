@@ -52,7 +52,8 @@ impl<R: Runtime> Delivery<R> {
             *self = match self {
                 Self::Idle => {
                     let (route, shard) = (route.clone(), shard.clone());
-                    Self::Streaming(Box::pin(async move { sender::send(&route, ours, &shard).await }))
+                    let credited = snapshot.meta.last_log_id.as_ref().map_or(0, RaftLogId::index);
+                    Self::Streaming(Box::pin(async move { sender::send(&route, ours, &shard, credited).await }))
                 }
                 Self::Streaming(stream) => match stream.await? {
                     streamed if is_resumed && streamed.vote == ours => Self::Appending(streamed),

@@ -15,6 +15,7 @@ use tokio::sync::SemaphorePermit;
 use berth_node_shard::Shard;
 use berth_node_storage::store::{self, SnapshotReader};
 use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::ids::LogIndex;
 use berth_shared::planted::{self, Bug};
 use berth_shared::progress::{Count, Unit};
 use berth_shared::protocol::peer::Class;
@@ -69,7 +70,13 @@ enum Event<R: Runtime> {
     Ended,
 }
 
-pub(super) async fn send<R: Runtime>(route: &Route<R>, vote: Vote, shard: &Shard) -> Result<Streamed, Failure<R>> {
+/// `credited` is the entry that the library takes the member to have afterwards. The snapshot may be newer.
+pub(super) async fn send<R: Runtime>(
+    route: &Route<R>,
+    vote: Vote,
+    shard: &Shard,
+    credited: LogIndex,
+) -> Result<Streamed, Failure<R>> {
     // A member may be away for days. Until it is back, it takes no turn, and nothing is read for it.
     let network = &route.network;
     network.peers.until_connected(route.to).await;
@@ -78,6 +85,14 @@ pub(super) async fn send<R: Runtime>(route: &Route<R>, vote: Vote, shard: &Shard
     }
     check_hold::<R>(shard)?;
     let turn = network.snapshot_turns.acquire().await.map_err(failed)?;
+
+    // The library goes on with the entries after that one. If those were purged during the waits above, it would send the whole
+    // shard a second time. After a failure it calls again, with the shard's newest entry.
+    let kept = network.needed.begin(route.replica, credited);
+    if network.log.purged() > credited {
+        return Err(failed("the log was purged before the snapshot could begin"));
+    }
+
     let parts = Parts { route, stream: network.seams.random.next_u64(), vote };
     let mut sender = Sender { parts: &parts, shard, pace: Pace::default(), turn: Some(turn) };
 
@@ -98,7 +113,6 @@ pub(super) async fn send<R: Runtime>(route: &Route<R>, vote: Vote, shard: &Shard
     check_hold::<R>(shard)?;
 
     let applied = reader.head().applied;
-    let kept = network.needed.begin(route.replica, applied.map_or(0, |applied| applied.index));
     tracing::info!(shard = %shard.id(), to = %route.to, ?applied, "sending a snapshot");
     let vote = sender.send_chunks(reader).await?;
     tracing::info!(shard = %shard.id(), to = %route.to, "snapshot delivered");
