@@ -36,7 +36,8 @@ const part = (name, rest) =>
       open: (old, body) => set({ ...old, ...body, user: "key:ann" }),
       limit: (old, _, { now }) => set({ ...old, until: now }),
       use: ({ secret }) => ({ reply: secret }),
-      pay: (old, _, { id }) => ({ ...set({ ...old, paying: true }), calls: [{ endpoint: "bank", path: "", body: { id }, answer: "paid" }] }),
+      pay: (old, _, { id }) => ({ ...set({ ...old, paying: true }),
+        calls: [{ endpoint: "bank", path: "", body: { id }, answer: "paid" }] }),
       paid: () => ({ events: [{ type: "paid" }] }),
       end: () => ({ delete: true }),
       purge: () => ({ erase: true }),
@@ -77,7 +78,8 @@ kind({
 });
 
 kind({
-  name: "note", state: t.null(), initial: null, commands: { open: nothing, fail: nothing }, events: { set: nothing }, evolve: { set: () => null },
+  name: "note", state: t.null(), initial: null, commands: { open: nothing, fail: nothing },
+    events: { set: nothing }, evolve: { set: () => null },
   decide: { open: () => set({}), fail: () => { throw new Error("planted"); } },
   access: [allow.run(["open", "fail"], "new")],
 });
@@ -113,7 +115,8 @@ export default kind({
   name: "cart", state: cart, initial: { paying: false, until: 0 }, events: { set: cart }, evolve: { set: (_, data) => data },
   commands: { pay: t.object({}), paid: t.object({ result: t.callResult() }) }, internal: ["paid"], endpoints: ["bank"],
   decide: {
-    pay: (_, __, { now }) => ({ ...set({ paying: true, until: now + 1000 }), calls: [{ endpoint: "bank", path: "", body: {}, answer: "paid" }] }),
+    pay: (_, __, { now }) => ({ ...set({ paying: true, until: now + 1000 }),
+      calls: [{ endpoint: "bank", path: "", body: {}, answer: "paid" }] }),
     paid: ({ until }) => set({ paying: false, until }),
   },
   deletable: ({ paying }) => !paying,
@@ -276,7 +279,8 @@ def test_unguarded_calls_are_named(programs, tmp_path, words):
         const define = (name, ...parts) =>
           kind(Object.assign({ name, state: t.null(), initial: null, events: {}, evolve: {}, commands: {}, decide: {} }, ...parts));
         const expires = { expiresAt: () => null }, guard = { deletable: () => true }, notifies = { endpoints: ["bank"] };
-        const waits = { ...notifies, commands: { paid: t.object({ result: t.callResult() }) }, internal: ["paid"], decide: { paid: () => ({}) } };
+        const waits = { ...notifies, commands: { paid: t.object({ result: t.callResult() }) },
+          internal: ["paid"], decide: { paid: () => ({}) } };
         define("bare", expires, waits); define("guarded", expires, waits, guard); define("notifying", expires, notifies);
         define("shop", expires); define("shop.bare", waits); define("shop.guarded", waits, guard); define("shopper", waits);
         define("inn", expires, guard); define("inn.bare", waits);
