@@ -29,12 +29,13 @@ const part = (name, rest) =>
     commands: {
       open: t.object({ secret: t.string(), guarded: t.boolean() }),
       limit: nothing, use: nothing, pay: nothing, paid: t.object({ result: t.callResult() }), end: nothing, purge: nothing,
-      read: nothing, query: nothing, run: nothing,
+      read: nothing, query: nothing, run: nothing, soon: nothing,
     },
     events: { set: state, paid: nothing },
     decide: {
       open: (old, body) => set({ ...old, ...body, user: "key:ann" }),
       limit: (old, _, { now }) => set({ ...old, until: now }),
+      soon: (old, _, { now }) => set({ ...old, until: now + 2000 }),
       use: ({ secret }) => ({ reply: secret }),
       pay: (old, _, { id }) => ({ ...set({ ...old, paying: true }),
         calls: [{ endpoint: "bank", path: "", body: { id }, answer: "paid" }] }),
@@ -312,6 +313,14 @@ def test_waiting_users_learn_of_an_expiry(cluster):
     assert read[0] == 410 and command[0] == 202 and "state" not in command[1]
     assert stranger[:2] == (202, absent[1] | {"id": family.item_id})
     assert max(read[2], command[2]) + 1 < stranger[2]
+
+
+def test_a_wait_returns_no_expired_state(without_timers):
+    family = Family(without_timers, "overdue")
+    assert family.send("server", "POST", "{item}/soon").status == 200
+
+    ann = Client(without_timers.address, {"authorization": "Bearer ann", "prefer": "wait=4"})
+    assert ann.send("GET", f"/v1/entities/{family.paths['item']}?until=secret:eq:never").status == 410
 
 
 def berth(cluster, programs, *words):

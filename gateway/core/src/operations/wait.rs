@@ -220,8 +220,23 @@ impl<N: Nodes> StateWaits<N> {
         };
 
         let ended = wait.permit.ending().run_until_cancelled(self.forward.seams.spawner.timeout(left, following)).await;
+        let is_over_time = matches!(ended, Some(None));
         seen.refusal = ended.flatten().and_then(Result::err);
         traffic::note_wait(self.forward.now().since(began));
+
+        // A watch learns of an expiry only from its timer, which can be late. A read never returns an expired entity.
+        if is_over_time && seen.state.is_some() && self.is_gone(wait).await {
+            (seen.state, seen.refusal) = (None, Some(Problem::new(Code::Deleted, GONE)));
+        }
+    }
+
+    /// True if a read finds the entity deleted or absent. A read that fails tells nothing.
+    async fn is_gone(&self, wait: &Wait<'_>) -> bool {
+        let time = (wait.deadline.since(self.forward.now()) / 2).min(self.forward.time(MARGIN));
+        let read =
+            self.forward.read(Acting::reading(wait.principal, wait.key), wait.key, Consistency::Linearizable, "", time);
+        let Ok(reply) = read.await else { return false };
+        matches!(reply.response(), Response::Refused(refusal) if matches!(refusal.code, Code::Deleted | Code::NotFound))
     }
 
     /// A session token that includes everything acknowledged so far on the entity's shard. Followers do not tell their position, so
