@@ -230,6 +230,9 @@ impl ClusterVersion {
     pub const SEARCH: Self = Self(23);
     /// A deployment may be that of a strict project.
     pub const STRICT_PROJECTS: Self = Self(23);
+    /// The default settings split the shards until every node has a fair share. No format changes, but a split cannot be undone,
+    /// so an upgrade that can still be reversed must not cause one.
+    pub const FAIR_SHARES: Self = Self(23);
     /// Nodes answer requests about their long work. Nothing is stored, so each node that supports it is asked.
     pub const PROGRESS: Self = Self(23);
     /// The newest version that this program supports.
