@@ -76,7 +76,7 @@ codes! {
     ClusterReplaced: "cluster-replaced", Critical, "all-nodes-lost.md";
     /// A stopping node has nobody to hand its replicas to.
     DrainBlocked: "drain-blocked", Critical, "stop-a-node.md#a-drain-does-not-end";
-    /// Replicas of a shard have different histories.
+    /// Replicas of a shard have applied different writes at the same place in their logs.
     Contradiction: "contradiction", Critical, "old-disk-copy.md";
     /// A replica has acknowledged writes that its owner lacks.
     OwnerLacksWrites: "owner-lacks-writes", Critical, "old-disk-copy.md";
@@ -250,6 +250,6 @@ codes! {
     CallsPaused: "calls-paused", Info, "endpoints.md";
     /// The archive is at most a minute behind.
     ArchiveLag: "archive-lag", Info, "backup.md";
-    /// A program of release 0.3.0 or earlier reports something else.
+    /// A program that is too old to name a code reports something else.
     Notice: "notice", Info, "upgrades.md";
 }
