@@ -30,6 +30,8 @@ use crate::threads::Threads;
 
 /// The usual stack of a program's main thread.
 const MAIN_STACK_BYTES: usize = 8 << 20;
+/// The environment variable with the name of the node's pod. The chart and the plain manifests set it.
+const POD_VARIABLE: &str = "POD_NAME";
 
 /// Runs a Berth node, which owns shards of entities and stores them on its disk.
 #[derive(Debug, Default, Parser)]
@@ -184,7 +186,8 @@ fn run_command(kinds: Kinds<'_>) -> ExitCode {
 fn run(arguments: &Arguments, kinds: impl FnOnce(Option<&Path>) -> anyhow::Result<Registry>) -> anyhow::Result<()> {
     let file = arguments.config.clone().or_else(|| config::file_from_environment(config::PREFIX));
     let registry = kinds(file.as_deref())?;
-    let mut config = Config { owns_process: true, ..config::load(file.as_deref(), config::PREFIX)? };
+    let pod = std::env::var(POD_VARIABLE).ok().filter(|name| config::machine(POD_VARIABLE, Some(name)).is_ok());
+    let mut config = Config { owns_process: true, pod, ..config::load(file.as_deref(), config::PREFIX)? };
     if let Some(members) = &arguments.members {
         members.iter().try_for_each(|member| config::address("--members", member, 1))?;
         config.cluster.init = Some(members.clone());

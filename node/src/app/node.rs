@@ -115,6 +115,7 @@ impl Node {
             address,
             zone: self.config.zone.clone(),
             machine: self.config.machine.clone(),
+            pod: self.config.pod.clone(),
             region: self.config.region.clone(),
             preferred_regions: self.config.cluster.preferred_regions.clone(),
             state,

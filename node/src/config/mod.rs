@@ -95,6 +95,9 @@ pub struct Config {
     /// Not a setting either: true if the process has nothing but this node, so the node may end it to get rid of a hanging command.
     #[serde(skip)]
     pub owns_process: bool,
+    /// Nor is this a setting: the name of the node's pod, by which `berth status` and the console call it.
+    #[serde(skip)]
+    pub pod: Option<String>,
 }
 
 impl Default for Config {
@@ -130,6 +133,7 @@ impl Default for Config {
             app: config::AppTable::default(),
             host: Host::Berth,
             owns_process: false,
+            pod: None,
         }
     }
 }

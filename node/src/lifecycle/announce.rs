@@ -130,6 +130,7 @@ pub(crate) fn facts(
         address: standing.identity.address.clone(),
         zone: config.zone.clone(),
         machine: config.machine.clone(),
+        pod: config.pod.clone(),
         region: config.region.clone(),
         preferred_regions: config.cluster.preferred_regions.clone(),
         state,

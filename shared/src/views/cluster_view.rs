@@ -112,6 +112,9 @@ pub struct MemberView {
     pub zone: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine: Option<String>,
+    /// The name of its pod on Kubernetes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod: Option<String>,
     pub version: Option<String>,
     /// Epoch of the newest plan that the member knows, from the same source as `state`.
     pub plan_epoch: Option<u64>,
@@ -272,7 +275,8 @@ impl Gathered {
         }
         let (survey, machines) = (Survey::of(&self.regions), machine_view::machines(&self.machines));
         for (node, member) in &mut members {
-            member.machine = machines.get(node).copied().flatten().map(str::to_owned);
+            member.machine = machines.get(node).and_then(|seen| seen.machine.clone());
+            member.pod = machines.get(node).and_then(|seen| seen.pod.clone());
             member.region = survey.as_ref().and_then(|survey| survey.region_of(*node)).cloned();
         }
         let replicas = self.replicas();
@@ -438,6 +442,7 @@ impl MemberView {
             region: None,
             zone: None,
             machine: None,
+            pod: None,
             version: None,
             plan_epoch: None,
             answered: false,

@@ -16,13 +16,15 @@ pub struct MachineReport {
     pub intent: Intent,
 }
 
-/// A node's setting `machine`, as another node has received it.
+/// Where a node runs, as another node has heard it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineSighting {
     pub node: NodeId,
     /// Orders the sightings of one node, which may come back on another machine.
     pub edition: Edition,
     pub machine: Option<String>,
+    /// The name of its pod on Kubernetes. It is only shown to operators.
+    pub pod: Option<String>,
 }
 
 /// What a node's settings say about the redundancy that its operator wants.
@@ -34,13 +36,13 @@ pub struct Intent {
     pub replicas: u16,
 }
 
-/// The newest known machine of each node that has been heard.
-pub fn machines(reports: &[MachineReport]) -> BTreeMap<NodeId, Option<&str>> {
+/// The newest sighting of each node that has been heard.
+pub fn machines(reports: &[MachineReport]) -> BTreeMap<NodeId, &MachineSighting> {
     let mut sightings: Vec<&MachineSighting> = reports.iter().flat_map(|report| &report.sightings).collect();
     sightings.sort_by_key(|seen| seen.edition);
     let mut machines = BTreeMap::new();
     for seen in sightings {
-        machines.insert(seen.node, seen.machine.as_deref());
+        machines.insert(seen.node, seen);
     }
     machines
 }
@@ -61,14 +63,14 @@ mod tests {
 
     fn report(generation: u64, machine: &str) -> MachineReport {
         let (edition, machine) = (Edition { generation, revision: 2 }, Some(machine.to_owned()));
-        let intent = Intent { is_local: false, replicas: 3 };
-        MachineReport { sightings: vec![MachineSighting { node: NodeId(7), edition, machine }], intent }
+        let (pod, intent) = (Some("p".to_owned()), Intent { is_local: false, replicas: 3 });
+        MachineReport { sightings: vec![MachineSighting { node: NodeId(7), edition, machine, pod }], intent }
     }
 
     #[test]
     fn the_latest_start_names_the_machine() {
         for reports in [[report(1, "old"), report(2, "new")], [report(2, "new"), report(1, "old")]] {
-            assert_eq!(machines(&reports)[&NodeId(7)], Some("new"));
+            assert_eq!(machines(&reports)[&NodeId(7)].machine.as_deref(), Some("new"));
         }
     }
 
@@ -76,7 +78,7 @@ mod tests {
     #[test]
     fn sent_bytes_stay_the_same() {
         assert_eq!(peer::encode(&Request::Machines).unwrap(), &[46][..]);
-        let sample = b"\x27\x01\x07\x01\x02\x01\x01m\x00\x03";
+        let sample = b"\x27\x01\x07\x01\x02\x01\x01m\x01\x01p\x00\x03";
         assert_eq!(peer::encode(&Response::Machines(report(1, "m"))).unwrap(), &sample[..]);
     }
 }

@@ -19,6 +19,7 @@ fn member(node: u64, state: NodeState) -> MemberView {
         region: None,
         zone: None,
         machine: None,
+        pod: None,
         version: Some("berth-node/0.1.0".to_owned()),
         plan_epoch: Some(8),
         answered: true,

@@ -64,6 +64,8 @@ pub struct GossipState {
     pub zone: Option<String>,
     /// Releases before 0.7.0 neither say nor read it.
     pub machine: Option<String>,
+    /// The name of the node's pod, for operators. Releases before 0.7.0 neither say nor read it.
+    pub pod: Option<String>,
     pub region: Option<String>,
     /// The node's `cluster.preferred_regions`.
     pub preferred_regions: Vec<String>,
@@ -322,6 +324,7 @@ impl Members {
             node: member.node,
             edition: member.edition,
             machine: member.facts.machine.clone(),
+            pod: member.facts.pod.clone(),
         };
         self.iter().map(sighting).collect()
     }

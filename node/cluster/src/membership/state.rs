@@ -6,6 +6,7 @@
 //! | `address` | `host:port` |
 //! | `zone` | the zone, or empty |
 //! | `machine` | the machine; missing if there is none |
+//! | `pod` | the name of the pod; missing if there is none |
 //! | `region` | the region; missing if there is none |
 //! | `preferred` | the preferred regions, separated by commas; missing if there are none |
 //! | `state` | `joining`, `recovering`, `ready` or `leaving` |
@@ -104,6 +105,7 @@ pub(super) fn write(facts: &GossipState) -> Vec<(String, String)> {
         ("stored".to_owned(), stored_bytes.map(|bytes| bytes.to_string()).unwrap_or_default()),
     ];
     texts.extend(facts.machine.clone().map(|machine| ("machine".to_owned(), machine)));
+    texts.extend(facts.pod.clone().map(|pod| ("pod".to_owned(), pod)));
     texts.extend(facts.region.clone().map(|region| ("region".to_owned(), region)));
     texts.extend(facts.deployment.map(|id| ("deployment".to_owned(), format!("{} {}", id.number, id.time_micros))));
     if !timeline.is_empty() {
@@ -148,12 +150,14 @@ pub(super) fn read<'a>(texts: impl Iterator<Item = (&'a str, &'a str)>) -> Optio
         None => None,
     };
     let feeders = texts.get("feeders").filter(|text| is_plain(text, FEEDERS_BYTES_MAX));
-    let machine = texts.get("machine").copied().filter(|name| !name.is_empty() && is_plain(name, MACHINE_BYTES_MAX));
+    let place =
+        |name: &str| texts.get(name).copied().filter(|text| !text.is_empty() && is_plain(text, MACHINE_BYTES_MAX));
     let long_text = |name: &str| texts.get(name).copied().filter(|text| is_plain(text, BEGINNING_BYTES_MAX));
     Some(GossipState {
         address: texts.get("address").filter(|text| is_address(text))?.to_string(),
         zone: Some(word("zone")?).filter(|zone| !zone.is_empty()).map(str::to_owned),
-        machine: machine.map(str::to_owned),
+        machine: place("machine").map(str::to_owned),
+        pod: place("pod").map(str::to_owned),
         region: word("region").filter(|region| !region.is_empty()).map(str::to_owned),
         preferred_regions: texts.get("preferred").map(|text| read_regions(text)).unwrap_or_default(),
         state: state_named(word("state")?)?,
@@ -334,6 +338,7 @@ mod tests {
             address: "node-1:7400".to_owned(),
             zone: Some("a".to_owned()),
             machine: Some("m".repeat(MACHINE_BYTES_MAX)),
+            pod: Some("berth-node-1".to_owned()),
             region: Some("eu".to_owned()),
             preferred_regions: vec!["us".to_owned(), "eu".to_owned()],
             state: NodeState::Ready,
@@ -411,6 +416,7 @@ mod tests {
             ("split.load", "yes"),
             ("stored", "1200"),
             ("machine", &"m".repeat(253)),
+            ("pod", "berth-node-1"),
             ("region", "eu"),
             ("deployment", "3 17"),
             ("archive.timeline", "t"),

@@ -110,6 +110,7 @@ mod tests {
             address: format!("n{node}:1"),
             zone: None,
             machine: None,
+            pod: None,
             region: None,
             preferred_regions: Vec::new(),
             state: NodeState::Ready,

@@ -122,6 +122,7 @@ mod tests {
                 address: format!("n{number}:1"),
                 zone: None,
                 machine: None,
+                pod: None,
                 region: None,
                 preferred_regions: Vec::new(),
                 state: NodeState::Ready,

@@ -81,6 +81,22 @@ async fn placement_follows_nodes_to_other_machines() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_silent_node_keeps_the_name_of_its_pod() {
+    let mut cluster = start(&[None; 3]).await;
+    cluster.machines[2].config.pod = Some("berth-node-2".to_owned());
+    restart_on(&mut cluster, 2, "z").await;
+    let is_shown = async |cluster: &TestCluster, answered: bool| {
+        let view = http::get(&cluster.seams, "gateway:90", "/v1/cluster").await.json();
+        let mut members = view["members"].as_array().unwrap().iter();
+        members.any(|member| member["pod"] == "berth-node-2" && member["answered"] == answered)
+    };
+    cluster.until("its pod is named", async || is_shown(&cluster, true).await).await;
+
+    cluster.stop(2).await;
+    cluster.until("its pod is still named", async || is_shown(&cluster, false).await).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_single_machine_is_only_noted() {
     until_found(&start(&[Some("x"); 3]).await, &["single-machine"]).await;
 }

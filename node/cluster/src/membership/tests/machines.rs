@@ -33,6 +33,7 @@ pub(super) fn facts(number: u64, state: NodeState) -> GossipState {
         address: address(number),
         zone: Some(format!("zone-{}", number % 2)),
         machine: None,
+        pod: None,
         region: None,
         preferred_regions: Vec::new(),
         state,

@@ -68,6 +68,7 @@ impl Cluster {
             address: planned.address.clone(),
             zone: None,
             machine: None,
+            pod: None,
             region: None,
             preferred_regions: Vec::new(),
             state: NodeState::Ready,

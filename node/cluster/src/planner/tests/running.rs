@@ -35,6 +35,7 @@ impl Seen {
                 address: format!("n{number}:1"),
                 zone: None,
                 machine: None,
+                pod: None,
                 region: None,
                 preferred_regions: Vec::new(),
                 state: NodeState::Ready,

@@ -128,6 +128,7 @@ impl World {
                 address: node.address.clone(),
                 zone: node.zone.clone(),
                 machine: None,
+                pod: None,
                 region: node.region.clone(),
                 preferred_regions: Vec::new(),
                 state: node.state,
