@@ -24,12 +24,22 @@ const SEGMENT_BYTES: u64 = 16 << 20;
 #[derive(Clone, Debug)]
 pub struct DirectoryDisk {
     path: PathBuf,
-    /// Held for its exclusive lock, which the system releases however the process ends.
-    lock: Arc<Descriptor>,
+    lock: Arc<Lock>,
     activity: Arc<Activity>,
     expected: Arc<Mutex<Expected>>,
     /// Shared while a name changes in the directory and in `expected`. Whoever holds it exclusively can compare the two.
     naming: Arc<RwLock<()>>,
+}
+
+/// The file with the directory's exclusive lock, which the system releases however the process ends.
+#[derive(Debug)]
+struct Lock(Arc<Descriptor>);
+
+impl Drop for Lock {
+    /// Closing the file would not be enough, because a child process that is just starting has a copy of its descriptor.
+    fn drop(&mut self) {
+        drop(self.0.read().unlock());
+    }
 }
 
 impl DirectoryDisk {
@@ -39,14 +49,14 @@ impl DirectoryDisk {
         let path = path.into();
         let explain = |error: io::Error| with_path(&path, &error);
         private::make_folder(&path).map_err(explain)?;
-        let lock = Arc::new(RwLock::new(lock(&path)?));
+        let lock = Arc::new(Lock(Arc::new(RwLock::new(lock(&path)?))));
         private::close_folder(&path, is_ours).map_err(explain)?;
         if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             sync_directory(parent).map_err(explain)?;
         }
         sync_directory(&path).map_err(explain)?;
         let disk = Self { path, lock, activity: Arc::default(), expected: Arc::default(), naming: Arc::default() };
-        disk.expected.lock().add(LOCK_NAME, &disk.lock);
+        disk.expected.lock().add(LOCK_NAME, &disk.lock.0);
         Ok(disk)
     }
 
@@ -317,6 +327,15 @@ mod tests {
         assert!(error.to_string().contains("new/data"), "{error}");
         drop(first);
         DirectoryDisk::open(&path).unwrap();
+    }
+
+    #[test]
+    fn a_starting_child_keeps_no_directory_locked() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = DirectoryDisk::open(directory.path()).unwrap();
+        let _of_the_child = disk.lock.0.read().try_clone().unwrap();
+        drop(disk);
+        DirectoryDisk::open(directory.path()).unwrap();
     }
 
     #[test]

@@ -88,13 +88,13 @@ impl DirectoryDisk {
     fn lock_again(&self) -> io::Result<()> {
         let path = std::path::absolute(&self.path)?;
         let nearest = path.ancestors().find_map(|folder| fs::metadata(folder).ok());
-        if nearest.map(|folder| folder.dev()) != Some(self.lock.read().metadata()?.dev()) {
+        if nearest.map(|folder| folder.dev()) != Some(self.lock.0.read().metadata()?.dev()) {
             // Files below the mount point would be hidden by older ones when the volume returns.
             return Err(io::Error::other("the volume of the data directory is no longer mounted there"));
         }
         private::make_folder(&path)?;
         path.parent().map_or(Ok(()), sync_directory)?;
-        *self.lock.write() = lock(&path)?;
+        *self.lock.0.write() = lock(&path)?;
         Ok(())
     }
 
