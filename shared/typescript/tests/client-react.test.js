@@ -235,17 +235,19 @@ test("the next user sees nothing of the previous one", ofHttp, async (context) =
   await opened(1);
   await send({ id: "a", version: 1, state: 10 });
   await send({ id: "b", version: 1, state: "of Ann" });
-  await send({ id: "b", problem: { status: 403, code: "forbidden" } });
   await send({ query: streams[0].queries[0].name, result: "of Ann" });
+  await send({ id: "b", problem: { status: 403, code: "forbidden" } });
   await settle(() => void now().add.run({ by: 1 }));
   assert.deepEqual(seen(), [11, undefined, "forbidden", "of Ann", undefined]);
 
   user = "bob";
-  await act(() => until("the end of Ann's stream", () => streams[0].signal.aborted, 5000));
+  // The refusal replaces Ann's first stream after a moment, so she may have had two.
+  await act(() => until("the end of Ann's stream", () => streams.some(({ signal }) => signal.reason?.name === "UserChangedError")));
   assert.deepEqual([seen(), now().seat.loading], [Array(5).fill(undefined), true]);
   await answer(accepted(2, 11));
   assert.deepEqual(seen(), Array(5).fill(undefined));
-  await opened(2);
+  const isBobs = ({ signal, entities }) => !signal.aborted && entities.some(({ id }) => id === "b");
+  await act(() => until("Bob's stream", () => isBobs(streams.at(-1))));
   await send({ id: "b", version: 1, state: "of Bob" });
   assert.equal(now().ended.state, "of Bob");
 });
