@@ -1,4 +1,5 @@
-"""Turns the help of the programs into Markdown. An option that several commands share is printed at the first, and linked from the rest."""
+"""Turns the help of the programs into Markdown. An option that several commands share is printed at the first, and linked
+from the rest, except from its subcommands."""
 
 import re
 from collections.abc import Callable, Iterator
@@ -14,16 +15,22 @@ def link(command: str, text: str) -> str:
     return f"[`{text}`](#{anchors(f'# {command}')[0]})"
 
 
-def sections(words: list[str], help_of: Callable[[list[str]], str], printed: dict[str, str]) -> Iterator[str]:
-    """Describes a command and its subcommands. `printed` maps each option and description so far to the command that shows it."""
+def sections(
+    words: list[str], help_of: Callable[[list[str]], str], printed: dict[str, str], inherited: frozenset[str] = frozenset()
+) -> Iterator[str]:
+    """Describes a command and its subcommands. `printed` maps each option and description so far to the command that shows it.
+    `inherited` has the options of the parent command."""
     command = " ".join(words)
     shared: list[str] = []
+    options: set[str] = set()
 
     def once(option: re.Match[str]) -> str:
         if option[1] in EVERYWHERE:
             return ""
-        first = printed.setdefault(" ".join(option[0].split()), command)
-        if first != command:
+        whole = " ".join(option[0].split())
+        options.add(whole)
+        first = printed.setdefault(whole, command)
+        if first != command and whole not in inherited:
             shared.append(link(first, option[1]))
         return option[0] if first == command else ""
 
@@ -40,10 +47,10 @@ def sections(words: list[str], help_of: Callable[[list[str]], str], printed: dic
     if names:
         yield f"Subcommands: {', '.join(link(f'{command} {name}', name) for name in names)}."
     yield f"```text\n{text.strip()}\n```"
-    if shared:
+    if shared and described == command:
         yield f"Further options: {', '.join(shared)}."
     for name in names:
-        yield from sections([*words, name], help_of, printed)
+        yield from sections([*words, name], help_of, printed, frozenset(options))
 
 
 def markdown(programs: list[str], help_of: Callable[[list[str]], str]) -> str:

@@ -34,6 +34,7 @@ run() { failed=0; source "$1" </dev/null >"$2" 2>&1; echo $((failed ? failed : $
 # On a busy machine, a command can miss the default deadline. Its outcome is then unknown, and `eventually` would send it again.
 # So curl asks for the longest deadline. A page's own header comes first, and therefore wins.
 PATIENT_CURL = """curl() { command curl "$@" --header 'prefer: wait=30'; }
+keep_asking() { curl -sf --retry 100 --retry-delay 1 --retry-all-errors "$@"; }
 """
 
 

@@ -86,7 +86,10 @@ class SharedText(unittest.TestCase):
         text = commands.markdown(["a"], lambda words: helps[" ".join(words)])
         self.assertEqual([text.count(word) for word in ("Where", "When", "Other", "Runs b", "help")], [1, 1, 1, 1, 0])
         self.assertIn("Subcommands: [`b`](#a-b).", text)
-        self.assertIn("Further options: [`--url`](#a).", text)
+        self.assertNotIn("Further options", text)
+
+        helps["c"] = "Options:\n      --url <URL>  Where\n"
+        self.assertIn("Further options: [`--url`](#a).", commands.markdown(["a", "c"], lambda words: helps[" ".join(words)]))
 
     def test_equal_settings_are_linked(self):
         node, own = (list(settings.toml_entries(f"[peer]\n# Secret.\nkey = 1\n# Port.\nport = {port}")) for port in (1, 2))
