@@ -64,7 +64,7 @@ impl ShardConfig {
         self.batches_in_flight_max.unwrap_or(if round_trip.is_long() { 32 } else { 4 })
     }
 
-    /// True if shards fill their batches while the node is saturated. That would cost a distant shard a round trip, and an
+    /// True if the node replicates in rounds while it is saturated. A distant shard needs many batches in flight, and an
     /// explicit limit says how many batches the operator wants.
     pub fn paces(&self, round_trip: RoundTrip) -> bool {
         self.batches_in_flight_max.is_none() && !round_trip.is_long()

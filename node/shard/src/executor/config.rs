@@ -6,7 +6,7 @@ use berth_shared::cluster_version::{ClusterVersion, Committed};
 use berth_shared::ids::ClusterId;
 
 use crate::executor::agenda::chains::Chains;
-use crate::executor::pacing::Saturation;
+use crate::executor::pacing::Pacer;
 use crate::executor::scripts::sharing::WorkerShares;
 use crate::state::time::{SharedTrust, Trust};
 
@@ -19,8 +19,8 @@ pub struct Config {
     pub mailbox_max: usize,
     /// Limit on batches that are proposed and not yet applied, per shard.
     pub batches_in_flight_max: usize,
-    /// If set, shards fill their batches while the node is saturated.
-    pub pacing: Option<Arc<Saturation>>,
+    /// If set, the shards that share it replicate in rounds while the node lacks processor time.
+    pub pacing: Option<Arc<Pacer>>,
     /// Limit on remembered idempotency keys per shard. More are refused as overloaded; none is forgotten early.
     pub window_keys_max: usize,
     /// Number of shards in the cluster.

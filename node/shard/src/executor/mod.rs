@@ -4,7 +4,7 @@
 //! The loop is in this file, and `round.rs` calls the stages in order. A plain [`command`] passes through these:
 //!
 //! 1. Unless [`shedding`] refuses it, it waits in the [`queue`], which determines the order of decisions. On a saturated
-//!    node, [`pacing`] lets it wait for a fuller batch.
+//!    node, [`pacing`] lets it wait for the node's next replication round.
 //! 2. [`loading`] reads its entity and its idempotency key from the store, unless they are in memory.
 //! 3. [`retries`] answers it if it repeats a request, and refuses it if it has expired. [`invalid`] refuses a wrong body.
 //! 4. [`deciding`] has the pure [`decide`] check its conditions and run the kind's code, unless it is [`penalized`]. An entity
@@ -89,6 +89,7 @@ use self::deciding::Decider;
 use self::family::busy::Counting;
 use self::family::last_states::LastStates;
 use self::loading::Loader;
+use self::pacing::waiter::Waiter;
 use self::pause::{Pause, Pausing};
 use self::pipeline::Pipeline;
 use self::proposing::Proposer;
@@ -140,6 +141,7 @@ pub struct Executor {
     // The stages of a plain command, in their order.
     /// The commands to decide before the mailboxes are read again.
     queue: CommandQueue,
+    waiter: Waiter,
     loader: Loader,
     senders: Senders,
     retries: Retries,
@@ -177,11 +179,12 @@ impl Executor {
             internal,
             pausing,
             queue: CommandQueue::new(),
+            waiter: Waiter::new(config.pacing.clone()),
             loader: Loader::new(shard.clone(), config.cluster),
             senders: Senders::default(),
             retries: Retries::new(group.clone(), config.window_keys_max),
             decider: Decider::new(batches.clone(), config.chains.clone()),
-            proposer: Proposer::new(group.clone(), batches.clone(), clock.now()),
+            proposer: Proposer::new(group.clone(), batches.clone(), config.pacing.clone()),
             pipeline: Pipeline::new(),
             answering: Answering::new(shard.clone(), group.clone()),
             agenda: AgendaDecider::new(batches.clone(), config.chains.clone()),
@@ -218,12 +221,9 @@ impl Executor {
                     && !self.scheduler.turns().holds_too_much()
                     && self.basis.speculation.in_flight_len() < self.config.batches_in_flight_max);
 
-            let pacing = self.config.pacing.as_ref().filter(|_| self.term.is_some());
-            let is_paced = pacing.is_some_and(|saturation| {
-                saturation.paces(&self.basis, &self.queue, self.scheduler.turns(), self.proposer.proposed_at())
-            });
+            let is_paced = self.waiter.waits(may_decide && self.term.is_some(), &self.queue, self.scheduler.turns());
             let decides_again = may_decide && !is_paced && !self.queue.is_empty();
-            let must_sweep = !may_decide || is_paced || self.scheduler.turns().waits_for_slow_job();
+            let must_sweep = !may_decide || self.scheduler.turns().waits_for_slow_job();
             let idle_interval = timing::idle_interval(&self.basis.shard);
 
             // Biased, so that commands to be decided again never delay the news on which their decision must rest.
@@ -239,6 +239,7 @@ impl Executor {
                 }
                 () = self.pausing.changed() => {}
                 _ = self.split_proposed.changed(), if !may_decide => {}
+                () = self.waiter.called(), if is_paced => self.take_mailboxes(),
                 () = std::future::ready(()), if decides_again => {
                     self.run_round().await;
                     scripts::start_jobs(&mut self.basis, &mut self.scheduler);
@@ -255,7 +256,7 @@ impl Executor {
                     self.take_internal();
                 }
                 () = spawner.sleep(SWEEP_INTERVAL), if must_sweep => self.sweep_queue(),
-                () = spawner.sleep(idle_interval), if !must_sweep => self.let_time_pass().await,
+                () = spawner.sleep(idle_interval), if !must_sweep && !is_paced => self.let_time_pass().await,
             }
         }
     }
@@ -263,6 +264,13 @@ impl Executor {
     /// The present term, if no other node can lead.
     fn leased_term(&self) -> Option<Term> {
         self.term.filter(|term| self.group.holds_lease(*term))
+    }
+
+    /// Takes the commands that have arrived just in time for a replication round.
+    fn take_mailboxes(&mut self) {
+        let waiting = std::iter::from_fn(|| self.mailbox.try_recv().ok());
+        self.queue.arrive(waiting.take(BATCH_RECORDS_MAX));
+        self.take_internal();
     }
 
     fn take_internal(&mut self) {

@@ -6,15 +6,16 @@ use berth_node_storage::record::{Batch, Fingerprint, KeyOrigin, Keys, Record, Re
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::Term;
 use berth_shared::planted::{self, Bug};
-use berth_shared::seam::BootInstant;
 use berth_shared::seam::simulation::{self, Mishap};
 use berth_shared::telemetry::TimedSpan;
 
 use super::basis::Basis;
 use super::batching::Draft;
+use super::in_flight::Recorded;
+use super::pacing::{Pacer, Proposal};
 use super::pipeline::Pipeline;
 use super::reporting::note_proposal;
-use crate::group::{Group, Proposed};
+use crate::group::{Done, Group, Proposed};
 use crate::metrics::Batches;
 
 /// A batch with smaller states reserves no memory, so the large states of other shards never hold it up.
@@ -23,17 +24,12 @@ const RESERVED_BYTES_MIN: usize = 256 * 1024;
 pub(super) struct Proposer {
     group: Arc<dyn Group>,
     batches: Batches,
-    /// The time of the newest proposal.
-    proposed_at: BootInstant,
+    pacer: Option<Arc<Pacer>>,
 }
 
 impl Proposer {
-    pub(super) fn new(group: Arc<dyn Group>, batches: Batches, now: BootInstant) -> Self {
-        Self { group, batches, proposed_at: now }
-    }
-
-    pub(super) fn proposed_at(&self) -> BootInstant {
-        self.proposed_at
+    pub(super) fn new(group: Arc<dyn Group>, batches: Batches, pacer: Option<Arc<Pacer>>) -> Self {
+        Self { group, batches, pacer }
     }
 
     /// Proposes a record that changes nothing but the shard's time.
@@ -76,12 +72,12 @@ impl Proposer {
         basis.speculation.proposed(draft.number);
         let is_large = draft.state_bytes >= RESERVED_BYTES_MIN;
         let reservation = is_large.then(|| basis.shard.state.residency.reserve(draft.state_bytes));
+        let commands = draft.decided.iter().filter(|decided| !matches!(decided, Recorded::Relative)).count();
         let in_flight = pipeline.begin(draft.number, draft.decided, reservation);
 
         // The group calls this once the batch is committed and applied. Only then are its commands answered.
         let (commit_seconds, clock) = (self.batches.commit_seconds.clone(), basis.seams.clock.clone());
         let proposed_at = clock.now();
-        self.proposed_at = proposed_at;
         let done = move |result| {
             drop(span);
             if matches!(result, Proposed::Applied(_)) {
@@ -90,11 +86,18 @@ impl Proposer {
             in_flight.finish(result);
         };
 
-        if mishap == Some(Mishap::LosesOutcome) {
+        let done: Done = if mishap == Some(Mishap::LosesOutcome) {
             drop(done);
-            return self.group.propose(term, batch, Box::new(drop)).await;
+            Box::new(drop)
+        } else {
+            Box::new(done)
+        };
+        match &self.pacer {
+            Some(pacer) => {
+                pacer.propose(Proposal { group: self.group.clone(), term, batch, done, commands }, &basis.seams).await;
+            }
+            None => self.group.propose(term, batch, done).await,
         }
-        self.group.propose(term, batch, Box::new(done)).await;
     }
 }
 

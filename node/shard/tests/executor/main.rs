@@ -30,6 +30,7 @@ mod memory;
 mod messages;
 mod orphans;
 mod overload;
+mod pacing;
 mod passes;
 mod past;
 mod pauses;

@@ -1,11 +1,9 @@
-//! Commands that expire in the queue of an overloaded shard, and the batches of a saturated node.
+//! Commands that expire in the queue of an overloaded shard.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use berth_node_shard::executor;
 use berth_node_shard::executor::command::Answer;
-use berth_node_shard::executor::pacing::Saturation;
 use berth_node_shard::executor::shedding::Arrival;
 use berth_shared::protocol::shedding::Shed;
 use tokio::sync::oneshot;
@@ -39,12 +37,6 @@ async fn stage_with(executor: executor::Config) -> Stage {
     Stage::leading_with(Options { executor, ..Options::default() }).await
 }
 
-async fn paced_stage(is_saturated: bool) -> Stage {
-    let saturation = Arc::new(Saturation::default());
-    (0..4).for_each(|_| saturation.record(Duration::from_millis(125), is_saturated));
-    stage_with(executor::Config { pacing: Some(saturation), ..Options::default().executor }).await
-}
-
 #[tokio::test(start_paused = true)]
 async fn waiting_commands_are_shed_before_their_deadline() {
     let stage = stage_with(executor::Config { batches_in_flight_max: 1, ..Options::default().executor }).await;
@@ -74,33 +66,4 @@ async fn proposed_commands_are_never_shed() {
     stage.apply_all().await;
 
     assert!(proposed.iter_mut().all(|pending| pending.answered() == Some(Answered::counted(1, 1))));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_saturated_node_fills_its_batches() {
-    for (is_saturated, batches) in [(false, 3), (true, 1)] {
-        let stage = paced_stage(is_saturated).await;
-        for id in ["a", "b", "c"] {
-            stage.send(Ask::increment(id)).await;
-        }
-        assert_eq!((stage.group.held(), stage.held_records()), (batches, batches));
-
-        stage.apply_next().await;
-        assert_eq!(stage.held_records(), 2, "the others wait only for the batch in flight");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn enough_commands_or_time_end_the_pacing() {
-    let stage = paced_stage(true).await;
-    stage.send(Ask::increment("a")).await;
-    stage.send_all((0..63).map(|_| Ask::increment("a"))).await;
-    assert_eq!(stage.held_records(), 1);
-    stage.send(Ask::increment("a")).await;
-    assert_eq!((stage.group.held(), stage.held_records()), (2, 65));
-
-    stage.send(Ask::increment("a")).await;
-    assert_eq!(stage.held_records(), 65);
-    pass(&stage, 400).await;
-    assert_eq!(stage.held_records(), 66);
 }
