@@ -14,7 +14,7 @@ use berth_node_entity::script::{Answer, BATCH_TIME_MAX, Cause, Code, Failure, Ho
 use berth_types::kind_log;
 
 use crate::calls::Exchange;
-use crate::natives::now;
+use crate::clock::now;
 use crate::places::Place;
 use crate::pool::Workers;
 use crate::worker::{Death, Stop, Worker};

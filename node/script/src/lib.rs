@@ -7,6 +7,7 @@
 
 mod bundle;
 mod calls;
+mod clock;
 mod collation;
 mod failures;
 mod json;

@@ -11,7 +11,7 @@ use tracing::level_filters::LevelFilter;
 use berth_node_entity::script::{Function, Invocation, Options};
 use berth_types::kind_log::{self, LINE_BYTES_MAX, Level};
 
-use crate::natives::now;
+use crate::clock::now;
 
 /// Limit on the lines of one level that a worker sends for one step of a script, so that a loop cannot flood its node.
 const SENT_MAX: u64 = 1000;

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use rquickjs::{Ctx, Exception, Function, IntoJs, Object, Value};
-use rustix::time::ClockId;
 
 use berth_node_entity::ambient::random_value;
 use berth_node_entity::script::outline::Outline;
@@ -16,6 +15,7 @@ use berth_types::kind_log::Level;
 use berth_types::units::HumanDuration;
 
 use crate::calls::{Asking, Exchange};
+use crate::clock::{now, thread_time};
 use crate::collation::Collation;
 use crate::failures::place_in;
 use crate::log::{Line, Sort};
@@ -84,13 +84,14 @@ pub(crate) enum States {
 impl Running {
     /// Starts the clock, with this much time left.
     pub(crate) fn start(&mut self, left: Duration) {
-        self.began = processor_time(ClockId::ThreadCPUTime);
-        (self.limit, self.not_before) = (self.began.saturating_add(left), now().checked_add(left));
+        let now = now();
+        self.began = thread_time(now);
+        (self.limit, self.not_before) = (self.began.saturating_add(left), now.checked_add(left));
     }
 
     /// Stops the clock. Returns the time since its start, and the time that is left.
     pub(crate) fn stop(&mut self) -> (Duration, Duration) {
-        let time = processor_time(ClockId::ThreadCPUTime);
+        let time = thread_time(now());
         self.not_before = None;
         (time.saturating_sub(self.began), self.limit.saturating_sub(time))
     }
@@ -111,7 +112,7 @@ impl Shared {
     pub(crate) fn is_late(&self) -> bool {
         let mut running = self.lock();
         if !running.is_late && running.not_before.is_some_and(|time| now() > time) {
-            let left = running.limit.saturating_sub(processor_time(ClockId::ThreadCPUTime));
+            let left = running.limit.saturating_sub(thread_time(now()));
             (running.not_before, running.is_late) = (now().checked_add(left), left.is_zero());
         }
         running.is_late
@@ -128,19 +129,6 @@ impl Shared {
         running.draws += 1;
         random_value(running.seed, running.draws - 1)
     }
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a simulated clock stands still while a script runs, and would end no loop"
-)]
-pub(crate) fn now() -> Instant {
-    Instant::now()
-}
-
-#[expect(clippy::disallowed_methods, reason = "as for `now`")]
-pub(crate) fn processor_time(clock: ClockId) -> Duration {
-    rustix::time::clock_gettime(clock).try_into().unwrap_or_default()
 }
 
 /// What the built-in modules learn about their runtime.

@@ -32,9 +32,9 @@ use rustix::process::Signal;
 use berth_node_entity::script::{Answer, Cause, Code, Failure, Invocation, Options, Ran};
 
 use crate::calls::Exchange;
+use crate::clock::now;
 use crate::failures::too_long;
 use crate::log::Log;
-use crate::natives::now;
 use kept::Kept;
 use wire::{Reply, Request};
 

@@ -23,6 +23,7 @@ use super::serving::STACK_BYTES;
 use super::watchdog::Watchdog;
 use super::wire::{self, Reply, Request};
 use crate::calls::is_accepted;
+use crate::clock::note_sleep;
 use crate::log::Line;
 use crate::natives::{Nested, Outside};
 
@@ -40,6 +41,7 @@ impl Node {
     }
 
     pub(super) fn receive<'a>(&self, buffer: &'a mut Vec<u8>) -> io::Result<Request<'a>> {
+        note_sleep();
         wire::receive(&mut *self.requests.lock(), buffer)
     }
 

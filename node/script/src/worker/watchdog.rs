@@ -7,14 +7,13 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rustix::time::ClockId;
 
 use berth_node_entity::script::Ran;
 
 use super::wire::{self, Reply};
+use crate::clock::process_time;
 use crate::failures::too_long;
 use crate::log::{Line, Step};
-use crate::natives::processor_time;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 /// Processor time beyond a script's limit in which QuickJS may still end it, and name its place.
@@ -48,7 +47,7 @@ impl Watchdog {
             std::thread::sleep(INTERVAL);
             let mut state = self.0.lock();
             let Some(Running { time_max, seen_at }) = &mut state.running else { continue };
-            let total = processor_time(ClockId::ProcessCPUTime);
+            let total = process_time();
             let spent = total.saturating_sub(*seen_at.get_or_insert(total));
             if spent > time_max.saturating_add(GRACE) {
                 let late = Ran::new(Err(too_long(*time_max)), spent);
@@ -76,7 +75,7 @@ impl Watchdog {
 
     /// Ends the answer to a request.
     pub(super) fn finish(&self, reply: fn(Duration) -> Reply) -> io::Result<()> {
-        self.send(&reply(processor_time(ClockId::ProcessCPUTime)))
+        self.send(&reply(process_time()))
     }
 
     pub(super) fn log(&self, line: Line) {
