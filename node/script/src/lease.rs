@@ -3,10 +3,14 @@
 //!
 //! If the worker dies, its invocations run again one by one, and one is blamed only if it also ends a worker that has run nothing else.
 //! The same holds if it runs out of memory, which other commands may have filled. A decision that was waiting in it runs again when it is resumed, with the answers that it has had.
+//!
+//! So does a decision whose worker has gone on with a wrong guess. Only a lease's first request allows guesses from the worker's states,
+//! so no repetition and no blame rests on those.
 
 use std::cell::RefCell;
 use std::mem::take;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -17,7 +21,7 @@ use crate::calls::Exchange;
 use crate::clock::now;
 use crate::places::Place;
 use crate::pool::Workers;
-use crate::worker::{Death, Stop, Worker};
+use crate::worker::{Death, Next, Stop, Worker};
 
 thread_local! {
     /// The lease of this thread, which the decisions that wait keep alive.
@@ -78,8 +82,15 @@ impl Lease {
     }
 
     fn invoke_all(&mut self, code: &Code, invocations: &[Invocation<'_>], results: &mut Vec<Ran>) -> Stop {
-        self.select(code);
-        if let Some(stop) = self.attempt(results, |worker, results| worker.invoke(code, invocations, &[], results)) {
+        self.select(code, Next::Other);
+        let is_first = self.last_pause == 0;
+        let invoke = |worker: &mut Worker, results: &mut Vec<Ran>| {
+            if is_first {
+                worker.allow_guesses();
+            }
+            worker.invoke(code, invocations, &[], results)
+        };
+        if let Some(stop) = self.attempt(results, invoke) {
             return stop;
         }
         // A worker sends its results together, so any of the others may have ended it.
@@ -96,7 +107,7 @@ impl Lease {
     }
 
     fn invoke_awaited(&mut self, code: &Code, one: Invocation<'_>, results: &mut Vec<Ran>) -> Stop {
-        self.select(code);
+        self.select(code, Next::Awaited(one));
         if self.pauses.is_empty() {
             return self.invoke_one(code, one, &[], results);
         }
@@ -106,7 +117,7 @@ impl Lease {
     }
 
     fn invoke_one(&mut self, code: &Code, one: Invocation<'_>, earlier: &[Exchange], results: &mut Vec<Ran>) -> Stop {
-        self.select(code);
+        self.select(code, Next::Other);
         let stop = self.attempt(results, |worker, results| worker.invoke(code, &[one], earlier, results));
         stop.unwrap_or_else(|| self.invoke_alone(code, one, earlier, results))
     }
@@ -156,24 +167,27 @@ impl Lease {
     }
 
     /// Only scripts of the same deployment can run on top of a decision.
-    fn select(&mut self, code: &Code) {
-        self.end_pause_ahead(None);
+    fn select(&mut self, code: &Code, next: Next<'_>) {
+        self.check_guess(next);
         if self.code != code.id {
             self.end_pauses_from(0);
             self.code = code.id;
         }
     }
 
-    /// Ends the innermost decision if it has gone on already, unless it has done so with this answer.
-    fn end_pause_ahead(&mut self, answer: Option<&Answer>) {
-        let is_right = |taken: &[u8]| answer.is_some_and(|answer| answer.json == taken && !answer.has_newer_fields);
-        if self.worker.as_ref().and_then(Worker::taken_answer).is_some_and(|taken| !is_right(taken)) {
-            self.end_pauses_from(self.pauses.len().saturating_sub(1));
-        }
+    /// Ends all decisions if the worker has gone on with anything but this request. Returns the processor time that is lost.
+    fn check_guess(&mut self, next: Next<'_>) -> Duration {
+        let Some(worker) = self.worker.take_if(|worker| !worker.expects(next)) else { return Duration::ZERO };
+        self.pauses.clear();
+        self.run_in(worker, Worker::unwind)
     }
 
     /// Ends the decisions that wait, except for this many outer ones.
     fn end_pauses_from(&mut self, depth: usize) {
+        // Only here does the lost time count for the command. Elsewhere a stale state is the cause, and the step is repeated.
+        if self.pauses.len() > depth {
+            Host::spend(self.check_guess(Next::Other));
+        }
         while self.pauses.len() > depth {
             self.pauses.pop();
             let Some(worker) = self.worker.take() else { continue };
@@ -212,12 +226,13 @@ impl Pause {
 impl Paused for Pause {
     fn resume(mut self: Box<Self>, code: &Code, invocation: Invocation<'_>, answer: Answer) -> Ran {
         let (mut earlier, mut results) = (take(&mut self.earlier), Vec::new());
-        earlier.push(Exchange { question: take(&mut self.question), answer });
+        let question = take(&mut self.question);
         let mut lease = self.lease.lock();
         if let Some(depth) = lease.depth_of(self.number) {
             lease.end_pauses_from(depth + 1);
-            lease.end_pause_ahead(earlier.last().map(|last| &last.answer));
+            lease.check_guess(Next::Answer(&answer));
         }
+        earlier.push(Exchange { question, answer });
         let stop = match lease.pauses.pop_if(|number| *number == self.number) {
             Some(_) => {
                 let answer = earlier.last().map(|last| &last.answer);

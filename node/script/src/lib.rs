@@ -37,11 +37,18 @@ pub use failures::own_place;
 
 use pool::Pool;
 use simulated::Simulated;
-use worker::Worker;
+use worker::{Books, Worker};
 
 /// The engine of one node. It starts its workers when they are needed.
 pub fn host(options: Options) -> Arc<Host> {
     Host::new(Arc::new(Pool::new(options)))
+}
+
+/// Like [`host`], but it uses the steps that workers have computed from stale states. It shows that a test would notice that. Without
+/// debug assertions, it has no such bug.
+#[doc(hidden)]
+pub fn host_with_planted_bug(options: Options) -> Arc<Host> {
+    Host::new(Arc::new(Pool::with_books(options, Books { trusts_guesses: true, ..Books::default() })))
 }
 
 /// An engine without processes, whose results depend on nothing outside a simulation.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use berth_node_entity::script::{Activity, Cause, Code, Engine, Failure, Invocation, Options, Pace, Ran};
+use berth_node_entity::script::{Activity, Cause, Code, Engine, Failure, Invocation, Note, Options, Pace, Ran};
 
 use crate::lease;
 use crate::places::Places;
@@ -28,7 +28,11 @@ pub(crate) struct Workers {
 
 impl Pool {
     pub(crate) fn new(options: Options) -> Self {
-        let (idle, books, has_start_failed) = Default::default();
+        Self::with_books(options, Books::default())
+    }
+
+    pub(crate) fn with_books(options: Options, books: Books) -> Self {
+        let ((idle, has_start_failed), books) = (Default::default(), Arc::new(books));
         Self(Arc::new(Workers { options, places: Places::new(options), idle, books, has_start_failed }))
     }
 
@@ -56,9 +60,12 @@ impl Workers {
         idle.map_or_else(|| self.start(), Ok)
     }
 
-    pub(crate) fn keep(&self, worker: Worker) {
+    pub(crate) fn keep(&self, mut worker: Worker) {
         if worker.is_usable() {
-            self.idle.lock().push(worker);
+            // With this lock, either an erasure finds the worker idle, or the worker finds the erasure.
+            let mut idle = self.idle.lock();
+            worker.forget_if_behind();
+            idle.push(worker);
         }
     }
 
@@ -100,6 +107,19 @@ impl Engine for Pool {
 
     fn invoke_awaited(&self, code: &Code, invocation: Invocation<'_>, pace: Pace) -> Vec<Ran> {
         lease::invoke_awaited(&self.0, code, invocation, pace)
+    }
+
+    fn remember(&self, erasures: u64, notes: Vec<Note<'_>>) {
+        self.0.books.remember(erasures, notes);
+    }
+
+    fn forget(&self) {
+        self.0.books.news.lock().erase();
+        self.0.idle.lock().iter_mut().for_each(Worker::forget_if_behind);
+    }
+
+    fn erasures(&self) -> u64 {
+        self.0.books.news.lock().erasures()
     }
 
     fn activity(&self) -> Activity {

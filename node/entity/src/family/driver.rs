@@ -279,9 +279,8 @@ impl Driver<'_> {
             CommandError::Invalid { detail, .. } => invalid(detail),
             CommandError::Failed(error) => error.into(),
         })?;
-        // The decision's own random values count from zero, so these seeds are none of them.
-        let ambient = Ambient::new(random_value(self.seed, u64::MAX - self.asks as u64));
-        let (key, principal) = (self.entries[place].key.clone(), format!("entity:{}", asker.context.key));
+        let (seed, principal) = origin_of_run(self.seed, self.asks, asker.context.key);
+        let (key, ambient) = (self.entries[place].key.clone(), Ambient::new(seed));
         match self.admit(place, *if_exists) {
             Err(End::Rejected(refusal, by)) if !*if_exists && may_erase(&*kind, &command) => {
                 return match self.decide_on_last_state(place, (&command, &principal), ambient)? {
@@ -486,6 +485,12 @@ impl From<Error> for End {
     fn from(error: Error) -> Self {
         Self::Halt(Halt::Failed(error))
     }
+}
+
+/// The seed and the principal of a relative's decision. `seed` is that of the whole command, and `asks` counts its calls so far.
+pub(crate) fn origin_of_run(seed: u128, asks: usize, asker: &EntityKey) -> (u128, String) {
+    // The decision's own random values count from zero, so these seeds are none of them.
+    (random_value(seed, u64::MAX - asks as u64), format!("entity:{asker}"))
 }
 
 fn relative_kind<'a>(registry: &'a Registry, from: &EntityKey, name: &str) -> Result<&'a Arc<dyn Kind>, String> {

@@ -31,6 +31,7 @@ pub use asking::Question;
 pub(crate) use asking::{Ask, Found, Interruption, Run, Seen, interruption};
 pub use berth_types::schema::REFERENCE as REF;
 pub(crate) use declarations::{check_erasing, check_kind, check_named_index, undeclared_erasure};
+pub(crate) use driver::origin_of_run;
 pub use driver::{decide, decide_observed};
 pub use life::{Life, retired, retired_alone, retirement, retires_ids, settle, too_late};
 pub use query::{Query, Row};

@@ -7,7 +7,7 @@ use berth_types::key::{EntityKey, is_ancestor_kind};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Failure, Modules};
+use super::{Failure, Modules, Note};
 
 /// The rules under which new deployments run. See [`Manifest::runtime`](super::Manifest::runtime).
 pub const RUNTIME: u32 = 3;
@@ -38,6 +38,18 @@ pub trait Engine: fmt::Debug + Send + Sync {
         self.invoke(code, &[invocation], pace)
     }
 
+    /// Offers states from which the engine may [guess](super::Guess). `erasures` is the [count](Self::erasures) from before they were
+    /// read.
+    fn remember(&self, _erasures: u64, _notes: Vec<Note<'_>>) {}
+
+    /// Drops all states that the engine keeps, because an entity has been erased. It does not block.
+    fn forget(&self) {}
+
+    /// The number of calls of [`Self::forget`], if the engine keeps states.
+    fn erasures(&self) -> u64 {
+        0
+    }
+
     fn activity(&self) -> Activity;
 }
 
@@ -48,7 +60,7 @@ pub trait Paused: fmt::Debug + Send + Sync {
 }
 
 /// The result of `run` or `read`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
     /// For `read`, it shares the bytes of the state, by which an engine can tell that it has had them before.
     #[serde(with = "as_text")]
@@ -85,7 +97,7 @@ pub struct Code {
 }
 
 /// One call of a kind's code.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invocation<'a> {
     pub kind: &'a str,
     pub function: Function,

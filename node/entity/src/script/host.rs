@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::engine::is_erased_with;
 use super::penalties::Penalties;
 use super::usage::{BusyEntity, CommandTotals, Usage};
-use super::{Activity, Cause, Code, Engine, Failure, Invocation, Options, Pace, Ran};
+use super::{Activity, Cause, Code, Engine, Failure, Invocation, Note, Options, Pace, Ran};
 
 /// Limit on the failures that a node remembers.
 const INCIDENTS_MAX: usize = 100;
@@ -128,12 +128,25 @@ impl Host {
     }
 
     /// Forgets an erased entity and its descendants, because their failures may quote their data. That includes
-    /// children whose creation was refused, which get no erasure of their own.
+    /// children whose creation was refused, which get no erasure of their own. The engine drops the states that it keeps.
     pub fn forget(&self, entity: &str) {
         let (kind, id) = entity.split_once('/').unwrap_or_default();
         lock(&self.incidents)
             .retain(|incident| !is_erased_with(incident.entity.split_once('/').unwrap_or_default(), (kind, id)));
         lock(&self.usage).forget(entity);
+        self.engine.forget();
+    }
+
+    /// See [`Engine::erasures`].
+    pub fn erasures(&self) -> u64 {
+        self.engine.erasures()
+    }
+
+    /// See [`Engine::remember`].
+    pub fn remember(&self, erasures: u64, notes: Vec<Note<'_>>) {
+        if !notes.is_empty() {
+            self.engine.remember(erasures, notes);
+        }
     }
 
     /// Runs one invocation, as part of what this thread [measures](Self::measure).

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::num::NonZeroU64;
 use std::ops::Range;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -39,6 +40,8 @@ pub struct ScriptKind {
     pub(super) newer: Arc<NewerFields>,
     /// `None` on a node that runs no scripts.
     pub(super) host: Option<Arc<Host>>,
+    /// Set once a decision has asked for an entity of this kind, so that workers get [notes](Self::note) about them.
+    pub(super) is_asked_for: AtomicBool,
     initial: State,
     description: Bytes,
     access: Option<Arc<Access>>,
@@ -114,6 +117,7 @@ impl ScriptKind {
             code: code.clone(),
             newer: newer.clone(),
             host: host.cloned(),
+            is_asked_for: AtomicBool::new(false),
             initial: State::new(Stored { is_initial: true, ..initial }),
             access: access.map(Arc::new),
             signals: schemas::signals(definition)?,

@@ -17,6 +17,7 @@ mod field_types;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod guard;
+mod guessing;
 mod history;
 mod host;
 pub(crate) mod interned;
@@ -52,6 +53,7 @@ pub use engine::{
 pub use evolution::Terms;
 pub use expiry::Expiry;
 pub use failure::{Cause, Failure, Place};
+pub use guessing::{Guess, GuessedRun, Guesser, Note};
 pub use history::{Entry, History};
 pub use host::{Attempt, Host, Incident};
 pub(crate) use kind::Stored;

@@ -87,7 +87,8 @@ impl ScriptKind {
         };
         let ambient = ambient::current(|ambient| ambient.clone()).unwrap_or_default();
         let newer = self.newer.found_in([&self.stored(state)?.json[..]]);
-        let (input, seed) = (input(command, context, &ambient, !newer.is_empty()), ambient.seed());
+        let input = input((command.name, &command.body, command.is_checked), context, &ambient, !newer.is_empty());
+        let seed = ambient.seed();
         Ok(Request { kind: self.name, command: command.name, state: state.clone(), filled, newer, input, seed })
     }
 
@@ -118,15 +119,18 @@ impl ScriptKind {
         command: &Command,
         context: &Context<'_>,
     ) -> Result<Verdict, Error> {
-        // The waiting script must not go on with a reply from which newer fields or surplus zeros may yet be removed.
-        let keeps_reply = self.newer.is_empty() && !self.schemas.reply.compiled.has_decimals;
-        let Some(host) = self.host.as_ref().filter(|_| keeps_reply) else {
+        let Some(host) = self.host.as_ref().filter(|_| self.keeps_reply()) else {
             return self.decide(state, command, context);
         };
 
         let request = self.request(state, command.get(self.name)?, context)?;
         let ran = host.invoke_awaited(&self.code, request.invocation());
         self.verdict(request, ran)
+    }
+
+    /// False if newer fields or surplus zeros may yet be removed from a reply, so that a waiting script must not go on with it.
+    pub(super) fn keeps_reply(&self) -> bool {
+        self.newer.is_empty() && !self.schemas.reply.compiled.has_decimals
     }
 
     /// Lets a decision go on with the answer to its call.
@@ -494,7 +498,12 @@ impl ScriptKind {
 }
 
 /// The input of [`Function::Decide`]: an array, which an engine parses faster than an object.
-fn input(command: &ScriptCommand, context: &Context<'_>, ambient: &Ambient, has_newer_fields: bool) -> String {
+pub(super) fn input(
+    (command, body, is_checked): (&str, &str, bool),
+    context: &Context<'_>,
+    ambient: &Ambient,
+    has_newer_fields: bool,
+) -> String {
     let roles: Vec<&str> = Roles::NAMES.into_iter().filter(|role| ambient.roles.contains(role)).collect();
     let answer = ambient.answer.as_ref().and_then(|answer| {
         let tag = answer.tag_json.or(&answer.tag);
@@ -502,7 +511,7 @@ fn input(command: &ScriptCommand, context: &Context<'_>, ambient: &Ambient, has_
     });
     let now = context.now.as_micros() / 1000;
     let rest = (
-        command.name,
+        command,
         now,
         context.key.id(),
         context.version,
@@ -511,8 +520,8 @@ fn input(command: &ScriptCommand, context: &Context<'_>, ambient: &Ambient, has_
         ambient.claims.as_json(),
         roles.join(" "),
         has_newer_fields,
-        command.is_checked,
+        is_checked,
     );
     // Texts and numbers always encode.
-    format!("[{},{}", command.body, serde_json::to_string(&rest).unwrap_or_default().trim_start_matches('['))
+    format!("[{body},{}", serde_json::to_string(&rest).unwrap_or_default().trim_start_matches('['))
 }

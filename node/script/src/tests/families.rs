@@ -35,13 +35,17 @@ fn runs_return_replies_in_order() {
 
 /// A child whose command runs the code in its body, in which `nest(code)` has the next child do the same.
 fn nesting(host: &Arc<Host>) -> Session {
+    Session::new(nesting_kinds(host), "a.b", "x/1").unwrap()
+}
+
+pub(super) fn nesting_kinds(host: &Arc<Host>) -> Registry {
     let decide = "(_, { n }, context) => { const { run, read, randomId } = context; \
         const nest = (n) => run({ kind: 'a.b', id: `${context.id}1`, command: 'go', body: { n } }); \
         return { ...set(1), reply: eval(n) }; }";
-    child(host, decide, "")
+    load(host, modules(&family(decide, ""))).unwrap()
 }
 
-fn reply_to(session: &mut Session, code: &str) -> Result<Value, String> {
+pub(super) fn reply_to(session: &mut Session, code: &str) -> Result<Value, String> {
     go(session, json!({ "n": code })).map(|mut seen| seen["reply"].take())
 }
 

@@ -6,6 +6,7 @@ mod families;
 mod features;
 mod field_types;
 mod globals;
+mod guesses;
 mod libraries;
 mod limits;
 mod mistakes;

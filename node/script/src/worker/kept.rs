@@ -2,7 +2,7 @@
 //! worker each have this list, and make the same changes to it. Pure.
 //!
 //! The node knows a state by the address of its bytes. They never change, and the list keeps them from being freed. So nothing can
-//! be outdated, and nothing needs to be invalidated.
+//! be outdated, and only an erasure clears the list.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -41,6 +41,10 @@ pub(super) enum Sent<'a> {
 }
 
 impl Kept {
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
     /// The node's side.
     pub(super) fn send<'a>(&mut self, answer: &'a Answer) -> Sent<'a> {
         let Some(place) = self.place_of(&answer.json) else {

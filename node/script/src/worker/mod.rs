@@ -8,6 +8,7 @@
 //! node's user.
 
 mod kept;
+mod news;
 mod node;
 mod priority;
 mod serving;
@@ -29,13 +30,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustix::process::Signal;
 
-use berth_node_entity::script::{Answer, Cause, Code, Failure, Invocation, Options, Ran};
+use berth_node_entity::script::{Answer, Cause, Code, Failure, Guess, Invocation, Note, Options, Ran};
 
 use crate::calls::Exchange;
 use crate::clock::now;
 use crate::failures::too_long;
 use crate::log::Log;
 use kept::Kept;
+use news::News;
 use wire::{Reply, Request};
 
 /// A process that has this environment variable becomes a worker before its `main` runs.
@@ -48,6 +50,10 @@ const INHERITED: [&str; 3] = ["LD_LIBRARY_PATH", "DYLD_LIBRARY_PATH", "DYLD_FALL
 const SILENCE: Duration = Duration::from_millis(500);
 /// A worker is given up after this many such intervals in a row. They are counted, so a pause of the machine is only one.
 const SILENCES_MAX: u32 = 20;
+/// A wrong guess makes a decision run twice. So each counts against this many of the worker's commands, and a worker with the debt of
+/// several makes no guesses from its states.
+const DEBT_PER_WRONG_GUESS: u32 = 16;
+const DEBT_MAX: u32 = 4 * DEBT_PER_WRONG_GUESS;
 
 /// It is killed when it is dropped.
 #[derive(Debug)]
@@ -56,9 +62,15 @@ pub(crate) struct Worker {
     requests: Socket,
     replies: BufReader<Socket>,
     buffer: Vec<u8>,
+    /// Requests without an answer, which go out with the next one.
+    unsent: Vec<u8>,
     kept: Kept,
-    /// Set if the innermost paused decision has gone on with this answer. The replies of that step are still unread.
-    taken_answer: Option<String>,
+    /// The number of the first of the [`News`] that the worker lacks.
+    next_news: u64,
+    has_notes: bool,
+    /// Set if the worker has gone on as if it had got this request. The replies to that are still unread.
+    guess: Option<Guess>,
+    debt: u32,
     options: Options,
     /// The processor time that is in `books`.
     booked: Duration,
@@ -73,6 +85,9 @@ pub(crate) struct Books {
     pub(crate) lost: AtomicU64,
     pub(crate) processor_micros: AtomicU64,
     pub(crate) log: Mutex<Log>,
+    pub(crate) news: Mutex<News>,
+    /// The bug that [`crate::host_with_planted_bug`] plants.
+    pub(crate) trusts_guesses: bool,
     #[cfg(test)]
     pub(crate) requests: AtomicU64,
 }
@@ -83,6 +98,15 @@ pub(crate) enum Stop {
     Done,
     /// The last result is the call of `run` or `read` of a decision that waits.
     Paused,
+}
+
+/// The request that a node is about to make of a worker in which decisions are paused.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Next<'a> {
+    Awaited(Invocation<'a>),
+    Answer(&'a Answer),
+    /// One that a worker never guesses.
+    Other,
 }
 
 /// The end of a worker before its answer.
@@ -99,15 +123,39 @@ struct Socket(UnixStream);
 /// The function that a program of tests calls.
 type ProgramHost<'a> = &'a mut dyn FnMut(&str) -> Result<String, String>;
 
+impl Books {
+    /// See [`Engine::remember`](berth_node_entity::script::Engine::remember).
+    pub(crate) fn remember(&self, erasures: u64, notes: Vec<Note<'_>>) {
+        let mut request = Vec::new();
+        if wire::encode(&Request::Learn(notes), &mut request).is_ok() {
+            self.news.lock().add(erasures, request);
+        }
+    }
+}
+
 impl Worker {
     pub(crate) fn start(options: Options, books: Arc<Books>) -> Result<Self, Failure> {
         let failed = |cause: &dyn fmt::Display| Failure::new(Cause::Busy, format!("cannot start a worker: {cause}"));
         let (child, requests, replies) = spawn().map_err(|error| failed(&error))?;
         books.workers.fetch_add(1, Ordering::Relaxed);
         let replies = BufReader::with_capacity(32 * 1024, replies);
-        let (buffer, kept, taken_answer, booked) = Default::default();
-        let mut worker =
-            Self { child, requests, replies, buffer, kept, taken_answer, options, booked, is_usable: true, books };
+        let (buffer, unsent, kept, next_news, has_notes, guess, debt, booked) = Default::default();
+        let mut worker = Self {
+            child,
+            requests,
+            replies,
+            buffer,
+            unsent,
+            kept,
+            next_news,
+            has_notes,
+            guess,
+            debt,
+            options,
+            booked,
+            is_usable: true,
+            books,
+        };
         worker.ask(&Request::Begin(options), None, &[], &mut Vec::new()).map_err(|death| failed(&death))?;
         Ok(worker)
     }
@@ -129,6 +177,32 @@ impl Worker {
         self.ask_one(&Request::Load(code.id), code)
     }
 
+    /// Has the next [invocation](Self::invoke) bring the latest notes, and lets it guess from them. No decision may be paused.
+    pub(crate) fn allow_guesses(&mut self) {
+        let books = self.books.clone();
+        let news = books.news.lock();
+        self.queue_forgetting(&news);
+        for request in news.since(self.next_news) {
+            self.unsent.extend_from_slice(request);
+            self.has_notes = true;
+        }
+        self.next_news = news.end();
+        drop(news);
+
+        self.debt = self.debt.saturating_sub(1);
+        if self.has_notes && self.debt < DEBT_MAX {
+            self.queue(&Request::Guess);
+        }
+    }
+
+    /// Makes an idle worker drop its states if it has missed notes, as it has after an erasure.
+    pub(crate) fn forget_if_behind(&mut self) {
+        let books = self.books.clone();
+        self.queue_forgetting(&books.news.lock());
+        // The worker has read all earlier requests, so this does not block. If it has died, its next use will notice.
+        let _ = self.flush();
+    }
+
     /// Adds the results to `results`, also those that arrive before a death.
     pub(crate) fn invoke(
         &mut self,
@@ -140,14 +214,35 @@ impl Worker {
         self.ask(&Request::Invoke(code.id, all.to_vec(), Cow::Borrowed(earlier)), Some(code), all, results)
     }
 
-    /// Runs a decision for whose reply the innermost paused one waits. That one may then [take](Self::taken_answer) it.
+    /// Runs a decision for whose reply the innermost paused one waits. That one may then go on with it.
     pub(crate) fn invoke_awaited(&mut self, one: Invocation<'_>, results: &mut Vec<Ran>) -> Result<Stop, Death> {
         self.ask(&Request::InvokeAwaited(one), None, &[one], results)
     }
 
-    /// While there is one, the only valid call is [`Self::answer`], with this answer or with none.
-    pub(crate) fn taken_answer(&self) -> Option<&[u8]> {
-        self.taken_answer.as_deref().map(str::as_bytes)
+    /// False if the worker has guessed another request. The only valid call is then [`Self::unwind`].
+    pub(crate) fn expects(&self, next: Next<'_>) -> bool {
+        let is_planted = cfg!(debug_assertions) && self.books.trusts_guesses;
+        match (&self.guess, next) {
+            (None, _) => true,
+            (Some(Guess::Run(run)), Next::Awaited(invocation)) => run.invocation() == invocation || is_planted,
+            (Some(Guess::Answer(guessed)), Next::Answer(answer)) => guessed == answer || is_planted,
+            (Some(_), _) => false,
+        }
+    }
+
+    /// Discards the steps that the worker has taken ahead, and ends all its decisions. Returns their processor time.
+    pub(crate) fn unwind(&mut self) -> Duration {
+        self.debt += DEBT_PER_WRONG_GUESS;
+        let mut results = Vec::new();
+        while self.is_usable {
+            match self.send(&Request::Resume(None)).and_then(|()| self.receive(None, &mut results)) {
+                Ok(Reply::Idle) => break,
+                Ok(Reply::Paused(question)) => results.push(question),
+                Ok(_) => {}
+                Err(error) => drop(self.death(error)),
+            }
+        }
+        results.iter().map(|ran| ran.processor_time).sum()
     }
 
     /// Lets the innermost paused decision go on, or ends it. `running` has its invocation, for the log.
@@ -157,15 +252,8 @@ impl Worker {
         running: &[Invocation<'_>],
         results: &mut Vec<Ran>,
     ) -> Result<Stop, Death> {
-        if self.taken_answer.take().is_some() {
-            let reply = self.receive(answer.map(|_| running), results);
-            let stop = self.stop_at(reply, results)?;
-            if answer.is_some() || stop == Stop::Done {
-                return Ok(stop);
-            }
-        }
-
-        let sent = answer.map(|answer| self.kept.send(answer));
+        // An answer that the worker has guessed is not sent, so neither end keeps it.
+        let sent = answer.filter(|_| self.guess.is_none()).map(|answer| self.kept.send(answer));
         self.ask(&Request::Resume(sent), None, running, results)
     }
 
@@ -202,19 +290,9 @@ impl Worker {
             let added = self.send(&Request::Add(Cow::Borrowed(code)));
             reply = added.and_then(|()| self.exchange(request, running, results));
         }
-        self.stop_at(reply, results)
-    }
-
-    fn stop_at(&mut self, reply: io::Result<Reply>, results: &mut Vec<Ran>) -> Result<Stop, Death> {
-        match reply.map_err(|error| self.death(error))? {
-            Reply::Paused(question) => {
-                results.push(question);
-                return Ok(Stop::Paused);
-            }
-            Reply::Resumed(answer) => self.taken_answer = Some(answer),
-            _ => {}
-        }
-        Ok(Stop::Done)
+        let Reply::Paused(question) = reply.map_err(|error| self.death(error))? else { return Ok(Stop::Done) };
+        results.push(question);
+        Ok(Stop::Paused)
     }
 
     /// Returns the reply with which the worker stops to wait.
@@ -241,22 +319,48 @@ impl Worker {
                 }
                 Reply::Unsent(lines) => self.books.log.lock().count_dropped(lines),
                 Reply::Alive(total) => self.book(total),
+                Reply::Guessed(guess) => self.guess = Some(guess),
                 reply @ (Reply::Done(total) | Reply::Last(total)) => {
                     self.book(total);
                     self.is_usable = matches!(reply, Reply::Done(_));
                     return Ok(reply);
                 }
-                reply @ (Reply::Lacks | Reply::Question(_) | Reply::Paused(_) | Reply::Resumed(_)) => return Ok(reply),
+                reply @ (Reply::Lacks | Reply::Question(_) | Reply::Paused(_) | Reply::Idle) => return Ok(reply),
             }
         }
     }
 
+    /// Sends nothing if the worker has gone on with a guess, because its replies are then on their way.
     fn send(&mut self, request: &Request<'_>) -> io::Result<()> {
+        if self.guess.take().is_some() {
+            return Ok(());
+        }
+
         #[cfg(test)]
         self.books.requests.fetch_add(1, Ordering::Relaxed);
-        wire::empty(&mut self.buffer);
-        wire::encode(request, &mut self.buffer)?;
-        self.requests.write_all(&self.buffer)
+        wire::encode(request, &mut self.unsent)?;
+        self.flush()
+    }
+
+    fn queue(&mut self, request: &Request<'_>) {
+        // Only requests without content come here, and those always encode.
+        let _ = wire::encode(request, &mut self.unsent);
+    }
+
+    fn queue_forgetting(&mut self, news: &News) {
+        if self.next_news >= news.first() {
+            return;
+        }
+        if self.has_notes || !self.kept.is_empty() {
+            self.queue(&Request::Forget);
+        }
+        (self.kept, self.has_notes, self.next_news) = (Kept::default(), false, news.first());
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let sent = self.requests.write_all(&self.unsent);
+        wire::empty(&mut self.unsent);
+        sent
     }
 
     fn book(&mut self, total: Duration) {

@@ -73,6 +73,7 @@ fn answer_all(requests: UnixStream, watchdog: &Arc<Watchdog>) -> io::Result<()> 
     let Request::Begin(options) = node.receive(&mut buffer)? else { return Ok(()) };
     let mut runner = Runner::new(options, node.clone());
     watchdog.finish(Reply::Done)?;
+    let mut may_guess = false;
     loop {
         let request = node.receive(&mut buffer)?;
         let mut is_last = false;
@@ -81,12 +82,39 @@ fn answer_all(requests: UnixStream, watchdog: &Arc<Watchdog>) -> io::Result<()> 
                 runner.add(code.into_owned());
                 continue;
             }
+            Request::Learn(notes) => {
+                let mut guesser = node.guesser.lock();
+                for note in notes {
+                    guesser.learn(note);
+                }
+                continue;
+            }
+            Request::Forget => {
+                node.forget();
+                continue;
+            }
+            Request::Guess => {
+                may_guess = true;
+                continue;
+            }
+            // After a wrong guess, the node ends decisions until none is left.
+            Request::Resume(None) => {
+                node.guesser.lock().doubt();
+                watchdog.send(&Reply::Idle)?;
+                continue;
+            }
             Request::Load(id) | Request::Invoke(id, ..) if !runner.select(id) => {
                 watchdog.send(&Reply::Lacks)?;
                 continue;
             }
             Request::Load(_) => watchdog.add(untimed(runner.load().map(|()| String::new())))?,
-            Request::Invoke(_, all, earlier) => is_last = invoke_all(&mut runner, &all, earlier.into_owned(), &node)?,
+            Request::Invoke(id, all, earlier) => {
+                // The others could miss the changes of those before them.
+                if let (true, Some(first)) = (std::mem::take(&mut may_guess), all.first()) {
+                    node.guesser.lock().begin(id, *first, options.time_max);
+                }
+                is_last = invoke_all(&mut runner, &all, earlier.into_owned(), &node)?;
+            }
             Request::Describe(code) => watchdog.add(untimed(runner.describe(&code)))?,
             Request::Program(code, entry) => {
                 let ended = run_program(&code, entry, options, &node);
@@ -111,6 +139,7 @@ fn invoke_all(
     let mut spent = Duration::ZERO;
     for invocation in invocations {
         let ran = runner.invoke_after(*invocation, std::mem::take(&mut earlier));
+        node.guesser.lock().end();
         let cause = ran.output.as_ref().err().map(|failure| failure.cause);
         spent += ran.processor_time;
         node.watchdog.add(ran)?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use berth_node_entity::script::{Code, Invocation, Options, Ran};
+use berth_node_entity::script::{Code, Guess, Invocation, Note, Options, Ran};
 
 use super::kept::Sent;
 use crate::calls::Exchange;
@@ -16,8 +16,7 @@ use crate::log::Line;
 /// A buffer that has grown beyond this is freed after its message.
 pub(super) const KEPT_BYTES_MAX: usize = 256 * 1024;
 
-/// The answer to each ends with [`Reply::Done`], [`Reply::Paused`] or [`Reply::Resumed`], except for those to `Add` and
-/// `Answer`, which have none.
+/// The answer to each ends with [`Reply::Done`] or [`Reply::Paused`], except that `Add`, `Learn`, `Forget`, `Guess` and `Answer` have none.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Request<'a> {
     /// The first one.
@@ -27,6 +26,12 @@ pub(super) enum Request<'a> {
     Describe(Cow<'a, Code>),
     /// Evaluates the modules of the code with this id.
     Load(u128),
+    /// Gives the worker states for its guesses. Like the next two, it never comes while a decision is paused.
+    Learn(#[serde(borrow)] Vec<Note<'a>>),
+    /// Drops all states that the worker keeps.
+    Forget,
+    /// Allows guesses from those states for the first invocation of the next `Invoke`.
+    Guess,
     /// The exchanges are those that the first invocation has had in a worker that was lost. While a decision is paused, the first
     /// invocation runs on top of it, and the others are left out.
     Invoke(u128, #[serde(borrow)] Vec<Invocation<'a>>, Cow<'a, [Exchange]>),
@@ -45,8 +50,10 @@ pub(super) enum Reply {
     Ran(Ran),
     /// A decision waits. The output is its call of `run` or `read`.
     Paused(Ran),
-    /// The paused decision has gone on with this reply of the awaited one. What follows is as after a [`Request::Resume`].
-    Resumed(String),
+    /// After the next `Done` or `Paused`, the worker has not waited, but gone on as if this request had come.
+    Guessed(Guess),
+    /// The answer to a [`Request::Resume`] if no decision is paused.
+    Idle,
     /// The worker does not have the code.
     Lacks,
     Log(Line),

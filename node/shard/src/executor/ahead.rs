@@ -26,6 +26,8 @@ pub(super) struct Prepared {
     /// `None` if the migration has failed.
     pub(super) own: Option<Computed>,
     pub(super) is_heavy: bool,
+    /// True if the decision has run, read or queried relatives.
+    pub(super) has_asked: bool,
     /// Its part of the work of its job.
     pub(super) work: Duration,
 }

@@ -19,6 +19,7 @@ mod deliveries;
 mod expiry;
 mod families;
 mod feed;
+mod guesses;
 mod incidents;
 mod jobs;
 mod large_groups;

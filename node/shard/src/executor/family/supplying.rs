@@ -53,6 +53,10 @@ impl Effort {
             || self.states > LIGHT_STATES_MAX
     }
 
+    pub(in crate::executor) fn has_asked(&self) -> bool {
+        self.calls > 0
+    }
+
     /// True if its queries have read about as many rows as they may.
     pub(in crate::executor) fn has_scanned_most(&self) -> bool {
         self.rows > family::ROWS_SCANNED_MAX / 2

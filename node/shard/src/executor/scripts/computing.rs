@@ -26,6 +26,7 @@ use crate::executor::decide::{migrate, with_context};
 use crate::executor::family::kin::Kin;
 use crate::executor::family::relatives::Relatives;
 use crate::executor::queried::Overlay;
+use crate::executor::scripts::noting::Noter;
 use crate::executor::undecided::Stop;
 use crate::executor::verdict::{Expiries, Relative, Timers, Verdict, View};
 use crate::state::kinds::penalties::Penalties;
@@ -47,6 +48,8 @@ pub(in crate::executor) struct Job {
     /// The entities that the commands so far would change.
     changed: HashMap<EntityKey, View>,
     relatives: Relatives,
+    /// `None` on a node that runs no scripts.
+    noter: Option<Noter>,
     pace: Pace,
     /// Set once a decision has called `run` or `read`. That ends a batch, so the commands after it go to the engine one by one.
     has_paused: bool,
@@ -86,6 +89,7 @@ impl Job {
     pub(in crate::executor) fn new(
         commands: Vec<(Command, View)>,
         relatives: Relatives,
+        noter: Option<Noter>,
         pace: Pace,
         time_micros: u64,
         clock: Arc<dyn Clock>,
@@ -96,6 +100,7 @@ impl Job {
             commands,
             changed,
             relatives,
+            noter,
             pace,
             has_paused: false,
             work: Duration::ZERO,
@@ -225,6 +230,9 @@ impl Job {
         {
             host.charge(command.attempt_of(script), earlier + spent, self.time_micros);
         }
+        if let Some(noter) = &self.noter {
+            noter.note(&command.key, &view, &prepared);
+        }
         if let Some(overlay) = self.relatives.overlay(&command.key) {
             prepared.lay_over(overlay, &command.key, &view);
         }
@@ -294,6 +302,7 @@ fn prepare(
         migration: None,
         own: None,
         is_heavy: false,
+        has_asked: false,
         work: Duration::ZERO,
     };
     if command.needs_migration(view) && !command.is_migration() {
@@ -320,7 +329,8 @@ fn prepare(
         Ok((kin.unless_expired(verdict, command)?, due))
     });
     prepared.own = Some(Computed { has_queried: kin.effort.has_queried, ..own });
-    (prepared.seen, prepared.is_heavy) = (kin.seen, kin.effort.is_heavy());
+    (prepared.is_heavy, prepared.has_asked) = (kin.effort.is_heavy(), kin.effort.has_asked());
+    prepared.seen = kin.seen;
     prepared
 }
 

@@ -6,6 +6,7 @@
 pub(super) mod computing;
 mod division;
 pub mod migrating;
+mod noting;
 pub(super) mod replay_turns;
 pub(super) mod scheduler;
 pub mod sharing;
@@ -31,6 +32,7 @@ use crate::executor::loading::Loaded;
 use crate::executor::queue::CommandQueue;
 use crate::executor::queued::Queued;
 use crate::executor::scripts::computing::Job;
+use crate::executor::scripts::noting::Noter;
 use crate::executor::scripts::scheduler::ScriptScheduler;
 use crate::executor::scripts::turns::{Script, Turns};
 use crate::executor::undecided::{Missing, OUT_OF_ORDER, Undecided};
@@ -157,7 +159,8 @@ pub(super) fn start_jobs(basis: &mut Basis, scheduler: &mut ScriptScheduler) {
 
             scheduler.run(turn, |commands| {
                 let relatives = relatives.split_off(&commands);
-                let job = Job::new(commands, relatives, pace, time_micros, basis.seams.clock.clone());
+                let noter = basis.shard.state.program.host().map(Noter::new);
+                let job = Job::new(commands, relatives, noter, pace, time_micros, basis.seams.clock.clone());
                 let penalties = basis.shard.penalties().clone();
                 basis.seams.spawner.blocking(move || job.run(&penalties))
             });
