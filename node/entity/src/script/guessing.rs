@@ -25,7 +25,7 @@ use crate::family::{ASKS_MAX, Ask, Run, origin_of_run};
 use crate::{Context, EntityKey, Timestamp};
 
 /// Limit on each of the two generations of a worker's states.
-const GENERATION_BYTES_MAX: usize = 8 * 1024 * 1024;
+const GENERATION_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The memory of a state besides its key and its text.
 const ENTRY_BYTES: usize = 128;
 /// After a command has met this many new entities in a row, it is expected to create any entity that the worker does not know.
