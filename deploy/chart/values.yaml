@@ -50,14 +50,14 @@ balancer: ""
 # Settings that are the same on all nodes. `shards` is fixed at the first start, and the chart refuses to change it.
 # config/node.toml explains each.
 cluster:
-  # The number of shards at the first start; splits add more without changing it. Without a value, a new cluster gets two for each
-  # node, at least 6, and an existing or restored one keeps its number.
+  # The number of shards at the first start; splits add more without changing it. Without a value, a new cluster gets two to four for
+  # each node, at least 6, and an existing or restored one keeps its number.
   shards: null
   # "auto" doubles the shards as nodes and data grow, and "manual" leaves that to `berth split`. The default is "auto", but "manual" if
   # `shards` is set, or was set in an earlier install. See shared/manual/operate/scaling.md.
   split: null
   # The cluster splits its shards when it has fewer than this many per node, not counting one node. Without a value, it splits them
-  # once it has twice as many nodes, or when that would relieve its busiest nodes.
+  # until every node has about its fair share.
   shardsPerNode: null
   # The cluster splits its shards when their mean size exceeds this. Without a value, 4GiB.
   shardSize: null

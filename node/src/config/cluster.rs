@@ -24,12 +24,12 @@ pub struct ClusterConfig {
     /// Fresh nodes needed to found a cluster. Default: all seeds. Required if a seed is a DNS name.
     pub expect: Option<u16>,
     /// Number of shards at the founding, whatever has split since. 1 to 16,384. Default: that of the existing cluster or of the
-    /// restored archive, and otherwise two for each founder, at least six.
+    /// restored archive, and otherwise two to four for each founder, at least six.
     pub shards: Option<u16>,
     /// Whether the cluster doubles its shards by itself. Default: `manual` if `shards` is set, and otherwise `auto`.
     pub split: Option<SplitMode>,
-    /// Number of shards that the cluster wants for each node but one. 1 to 64. Default: 1, and more where the load shows
-    /// that a split would relieve the busiest nodes.
+    /// Number of shards that the cluster wants for each node but one. 1 to 64. Default: enough that no node owns more
+    /// than a quarter above its fair share, even while one node is away.
     pub shards_per_node: Option<u16>,
     /// Mean size of a shard above which the cluster wants more shards.
     pub shard_size: ByteSize,
@@ -144,7 +144,7 @@ impl ClusterConfig {
         is_auto.then_some(Thresholds {
             shards_per_node: self.shards_per_node.unwrap_or(1),
             shard_bytes: self.shard_size.0,
-            follows_load: self.shards_per_node.is_none(),
+            wants_fair_shares: self.shards_per_node.is_none(),
         })
     }
 }

@@ -50,6 +50,18 @@ async fn more_nodes_double_the_shards_but_a_spare_one_does_not() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_fourth_node_doubles_six_shards_without_any_load() {
+    let mut cluster = Cluster::start(3, |config| automatic(config, 6)).await;
+    cluster.count_to(1).await;
+    cluster.pass(2 * SPLIT_AFTER_SECONDS).await;
+    assert_eq!(planned(&cluster, 0).await, 6);
+
+    cluster.join().await;
+    cluster.until_split(12).await;
+    cluster.count_to(2).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn data_doubles_the_shards_until_they_are_small_enough() {
     let cluster = Cluster::start(1, |config| {
         automatic(config, 2);

@@ -1,20 +1,25 @@
 //! Finds the number of shards for a node without `cluster.shards`, from the answers of other nodes. Pure.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 
 use berth_shared::ids::{ClusterId, NodeId};
 use berth_shared::views::report::Member;
 
 use super::decide::{Obstacle, Seen, answered};
+use crate::plan::has_fair_shares;
 
-/// A new cluster gets this many shards for each founder. Fewer shards make larger batches, and so faster writes.
-const SHARDS_PER_FOUNDER: usize = 2;
-/// A cluster that begins with one node can still grow to a few.
+/// A cluster that begins with one node can still grow to three.
 const SHARDS_MIN: u16 = 6;
 
-/// The number of shards of a new cluster if neither a setting nor an archive gives one.
+/// The number of shards of a new cluster if neither a setting nor an archive gives one. Each founder gets equally many,
+/// and no more than fair shares need, because fewer shards make larger batches, and so faster writes.
 pub(super) fn default_for(founders: usize) -> u16 {
-    u16::try_from(founders * SHARDS_PER_FOUNDER).unwrap_or(u16::MAX).max(SHARDS_MIN)
+    let weights = vec![NonZeroU32::MIN; founders];
+    // A cluster that begins with more than three nodes gets no fewer shards than one that has grown to four.
+    let least = if founders > 3 { 2 * SHARDS_MIN } else { SHARDS_MIN };
+    let mut multiples = (least..=u16::MAX).filter(|shards| usize::from(*shards).is_multiple_of(founders));
+    multiples.find(|shards| has_fair_shares(*shards, &weights)).unwrap_or(least)
 }
 
 /// The number that any of the future `members` is configured for. Fails if two of them have different numbers.

@@ -149,9 +149,8 @@ pub struct SplitGossip {
 pub struct Thresholds {
     pub shards_per_node: u16,
     pub shard_bytes: u64,
-    /// True if the node wants only splits that gain something, whatever `shards_per_node` says. Releases before 0.5.0 neither
-    /// say nor read it.
-    pub follows_load: bool,
+    /// True if the node wants the default rule, whatever `shards_per_node` says. Releases before 0.5.0 neither say nor read it.
+    pub wants_fair_shares: bool,
 }
 
 /// What a node says about the archive. Nodes without one, and those of release 0.1.0, say nothing.

@@ -33,7 +33,7 @@
 //! | `archive.timeline` | a text: see [`ArchiveGossip`]; missing if it is empty |
 //! | `planned` | number of shards in its newest plan if that is a doubled one, else empty; missing in facts of earlier releases |
 //! | `split` | shards per node and bytes per shard, separated by a space, if the node wants automatic splits, else empty; missing in facts of earlier releases |
-//! | `split.load` | `yes` if the node also wants splits that relieve the busiest nodes, else empty; missing in facts of earlier releases |
+//! | `split.load` | `yes` if the node has no `cluster.shards_per_node`, and so wants the default rule, else empty; the name is from release 0.5.0; missing in facts of earlier releases |
 //! | `stored` | bytes of data in its store, or empty; missing in facts of earlier releases |
 //! | `counts.N` | like `led.N`, for the node's replicas that a split has led to, with their counts; missing in facts of earlier releases |
 //! | `led.N` | the shards from 1024 × N to 1024 × N + 1023 that the node owns, with their terms |
@@ -72,7 +72,7 @@ pub(super) fn write(facts: &GossipState) -> Vec<(String, String)> {
     let Load { cpu_percent, resident_bytes, requests_per_second } = facts.load;
     let ArchiveGossip { writes, whole_micros, beginning, timeline } = &facts.archive;
     let SplitGossip { counts, planned, thresholds, stored_bytes } = &facts.splits;
-    let splits_by_load = thresholds.is_some_and(|at| at.follows_load);
+    let wants_fair_shares = thresholds.is_some_and(|at| at.wants_fair_shares);
     let thresholds = thresholds.map(|at| format!("{} {}", at.shards_per_node, at.shard_bytes));
     let mut texts = vec![
         ("address".to_owned(), facts.address.clone()),
@@ -101,7 +101,7 @@ pub(super) fn write(facts: &GossipState) -> Vec<(String, String)> {
         ("archive.beginning".to_owned(), beginning.clone()),
         ("planned".to_owned(), planned.map(|count| count.to_string()).unwrap_or_default()),
         ("split".to_owned(), thresholds.unwrap_or_default()),
-        ("split.load".to_owned(), if splits_by_load { "yes" } else { "" }.to_owned()),
+        ("split.load".to_owned(), if wants_fair_shares { "yes" } else { "" }.to_owned()),
         ("stored".to_owned(), stored_bytes.map(|bytes| bytes.to_string()).unwrap_or_default()),
     ];
     texts.extend(facts.machine.clone().map(|machine| ("machine".to_owned(), machine)));
@@ -231,12 +231,12 @@ fn read_deployment(text: &str) -> Option<DeploymentId> {
     Some(DeploymentId { number: number.parse().ok()?, time_micros: time_micros.parse().ok()? })
 }
 
-fn read_thresholds(text: &str, follows_load: bool) -> Option<Thresholds> {
+fn read_thresholds(text: &str, wants_fair_shares: bool) -> Option<Thresholds> {
     let (shards_per_node, shard_bytes) = text.split_once(' ')?;
     Some(Thresholds {
         shards_per_node: shards_per_node.parse().ok()?,
         shard_bytes: shard_bytes.parse().ok()?,
-        follows_load,
+        wants_fair_shares,
     })
 }
 
@@ -364,7 +364,7 @@ mod tests {
             splits: SplitGossip {
                 counts: vec![(ShardId(7), 12)],
                 planned: Some(24),
-                thresholds: Some(Thresholds { shards_per_node: 2, shard_bytes: 4096, follows_load: true }),
+                thresholds: Some(Thresholds { shards_per_node: 2, shard_bytes: 4096, wants_fair_shares: true }),
                 stored_bytes: Some(1200),
             },
             led,

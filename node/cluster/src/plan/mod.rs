@@ -4,6 +4,7 @@
 //! `owners` chooses among them, and both pass shards on along the chains that `chain` finds. `nested` applies `next` to regions,
 //! and to the zones and machines that `domains` groups. `system` places the system shard separately. `shifts` has the exceptions
 //! that follow from load, and `full` those that follow from a lack of room. `succession` says who stands in for an owner that is away.
+//! `fairness` says how many shards the nodes need, and `exchanges` keeps the successors within its limit.
 //!
 //! # Size
 //!
@@ -14,6 +15,8 @@
 
 mod chain;
 mod domains;
+mod exchanges;
+mod fairness;
 mod full;
 mod nested;
 mod next;
@@ -36,6 +39,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use berth_node_shard::SYSTEM_SHARD;
 use berth_node_transport::hex_ids;
+pub use fairness::has_fair_shares;
 use full::Diversion;
 pub use full::Full;
 use shifts::Shift;
@@ -269,6 +273,28 @@ impl Plan {
         Self { replicas, ..self.clone() }.next(candidates)
     }
 
+    /// Makes the next plan, in which some followers have changed places, so that no node owns much more than its fair share while
+    /// another is away. This plan must be right for the candidates. `None` if no exchange is needed or helps, or a node is full.
+    pub fn with_exchanges(&self, candidates: &[Candidate]) -> Option<Self> {
+        let candidates = self.chosen(candidates);
+        let are_members = candidates.iter().map(|candidate| &candidate.member).eq(&self.members);
+        if !are_members || candidates.iter().any(|candidate| candidate.full.is_some()) {
+            return None;
+        }
+
+        let shards = exchanges::make(&self.shards, &candidates);
+        if shards == self.shards {
+            return None;
+        }
+
+        let regions = Regions::new(&candidates.iter().map(Candidate::site).collect::<Vec<_>>());
+        let shifts = self.lasting_shifts(&shards, &candidates, &regions);
+        let exchanged = Self { epoch: self.epoch + 1, shards, shifts, ..self.clone() };
+        // If the plan after it moved replicas again, the two could take turns for ever.
+        let is_stable = exchanged.next(&candidates).is_none_or(|next| next.changes_since(&exchanged).replicas == 0);
+        is_stable.then_some(exchanged)
+    }
+
     /// True if this plan may follow `before`: it is for the same founding, and has no fewer shards.
     pub fn continues(&self, before: &Self) -> bool {
         self.founded() == before.founded() && self.shards() >= before.shards()
@@ -351,12 +377,15 @@ impl Plan {
 
     /// The nodes that hold `shard`, the owner first. Empty for an unknown shard. [`SYSTEM_SHARD`] is allowed.
     pub fn replicas_of(&self, shard: ShardId) -> impl Iterator<Item = &Member> {
-        let row = match (shard, self.shift_of(shard)) {
+        self.row_of(shard).iter().filter_map(|place| self.members.get(usize::from(*place)))
+    }
+
+    fn row_of(&self, shard: ShardId) -> &[u16] {
+        match (shard, self.shift_of(shard)) {
             (SYSTEM_SHARD, _) => &self.system,
             (_, Some(shift)) => &shift.row,
             _ => self.shards.get(usize::from(shard.0)).unwrap_or(const { &Vec::new() }),
-        };
-        row.iter().filter_map(|place| self.members.get(usize::from(*place)))
+        }
     }
 
     /// The nodes that hold the system shard, the owner first.
@@ -376,6 +405,8 @@ impl Plan {
     }
 }
 
+#[cfg(test)]
+mod exchanges_test;
 #[cfg(test)]
 mod machines_test;
 #[cfg(test)]

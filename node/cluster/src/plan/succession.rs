@@ -10,37 +10,44 @@ use super::Plan;
 impl Plan {
     /// The successor of each shard's owner. A shard with one replica has none.
     pub fn successors(&self) -> BTreeMap<ShardId, NodeId> {
-        let shards = || (0..self.shards()).map(ShardId);
-        let mut owned: BTreeMap<NodeId, usize> = BTreeMap::new();
-        // The shards that a node could still inherit, by their owner and that node.
-        let mut chances: BTreeMap<(NodeId, NodeId), usize> = BTreeMap::new();
-        for shard in shards() {
-            let Some(owner) = self.owner_of(shard) else { continue };
-            *owned.entry(owner.node).or_default() += 1;
-            for follower in self.replicas_of(shard).skip(1) {
-                *chances.entry((owner.node, follower.node)).or_default() += 1;
+        let mut owned = vec![Vec::new(); self.members.len()];
+        for shard in (0..self.shards()).map(ShardId) {
+            if let Some(owner) = self.row_of(shard).first() {
+                owned[usize::from(*owner)].push(shard);
             }
         }
+        let counts: Vec<usize> = owned.iter().map(Vec::len).collect();
 
-        // The shards that a node would inherit, by the same key.
-        let mut inherited: BTreeMap<(NodeId, NodeId), usize> = BTreeMap::new();
-        let mut successor = |shard| {
-            let owner = self.owner_of(shard)?.node;
-            let followers = || self.replicas_of(shard).skip(1).map(|member| member.node);
-            // Among equals, it is the node with the fewest chances to get one of the later shards.
-            let heir = followers().min_by_key(|node| {
-                let pair = (owner, *node);
-                (inherited.get(&pair).copied(), owned.get(node).copied(), chances.get(&pair).copied())
-            })?;
-
-            *inherited.entry((owner, heir)).or_default() += 1;
-            for node in followers() {
-                chances.entry((owner, node)).and_modify(|left| *left -= 1);
-            }
-            Some((shard, heir))
-        };
-        shards().filter_map(&mut successor).collect()
+        let mut successors = BTreeMap::new();
+        for shards in owned {
+            let rows: Vec<&[u16]> = shards.iter().map(|shard| self.row_of(*shard)).collect();
+            let nodes = heirs(&rows, &counts).into_iter().map(|heir| Some(self.members[usize::from(heir?)].node));
+            successors.extend(shards.into_iter().zip(nodes).filter_map(|(shard, node)| Some((shard, node?))));
+        }
+        successors
     }
+}
+
+/// Chooses a follower from each of the rows of one owner. `owned` has the number of shards that each member owns.
+pub(super) fn heirs(rows: &[&[u16]], owned: &[usize]) -> Vec<Option<u16>> {
+    // For each follower: the shards that it inherits, those that it owns, and those that it could still inherit. So among equals,
+    // the heir is the one with the fewest chances to get one of the later shards.
+    let mut ranks: BTreeMap<u16, (usize, usize, usize)> = BTreeMap::new();
+    for follower in rows.iter().flat_map(|row| &row[1..]) {
+        ranks.entry(*follower).or_insert((0, owned[usize::from(*follower)], 0)).2 += 1;
+    }
+
+    let choose = |row: &&[u16]| {
+        let heir = *row[1..].iter().min_by_key(|follower| ranks[*follower])?;
+        for follower in &row[1..] {
+            ranks.entry(*follower).and_modify(|(inherited, _, chances)| {
+                *inherited += usize::from(*follower == heir);
+                *chances -= 1;
+            });
+        }
+        Some(heir)
+    };
+    rows.iter().map(choose).collect()
 }
 
 #[cfg(test)]

@@ -52,6 +52,26 @@ fn shards_of(plan: &Plan) -> impl Iterator<Item = ShardId> + use<> {
     (0..plan.shards()).map(ShardId)
 }
 
+/// For nodes of equal weight, finds one that owns more than a quarter above its fair share. Returns it with the node that is away.
+pub(crate) fn unfair_owner(plan: &Plan) -> Option<(NodeId, Option<NodeId>)> {
+    let successors = plan.successors();
+    let mut owned: BTreeMap<NodeId, usize> = BTreeMap::new();
+    let mut inherited: BTreeMap<(NodeId, NodeId), usize> = BTreeMap::new();
+    for shard in shards_of(plan) {
+        let owner = plan.owner_of(shard).unwrap().node;
+        *owned.entry(owner).or_default() += 1;
+        *inherited.entry((successors[&shard], owner)).or_default() += 1;
+    }
+
+    let is_unfair = |count: usize, present: usize| 4 * count * present > 5 * usize::from(plan.shards());
+    let nodes = plan.members().len();
+    let with_all = owned.iter().filter(|(_, count)| is_unfair(**count, nodes)).map(|(node, _)| (*node, None));
+    let with_one_away = inherited.iter().filter_map(|((heir, absent), count)| {
+        is_unfair(owned.get(heir).unwrap_or(&0) + count, nodes - 1).then_some((*heir, Some(*absent)))
+    });
+    with_all.chain(with_one_away).next()
+}
+
 /// A change of one node, or of several at once.
 #[derive(Clone, Debug)]
 enum Change {

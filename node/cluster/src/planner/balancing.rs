@@ -63,7 +63,7 @@ pub(super) struct Shifted {
 
 impl Balance {
     /// Fails with the address of a member that has not answered.
-    pub(super) async fn usages(&self, plan: &Plan) -> Result<BTreeMap<NodeId, Usage>, String> {
+    async fn usages(&self, plan: &Plan) -> Result<BTreeMap<NodeId, Usage>, String> {
         let answers = join_all(plan.members().iter().map(|member| (self.ask)(member.node))).await;
         let members = plan.members().iter().zip(answers);
         members.map(|(member, usage)| Ok((member.node, usage.ok_or_else(|| member.address.clone())?))).collect()

@@ -1,7 +1,7 @@
 //! Decides when the cluster doubles its shards by itself. Pure.
 //!
-//! The cluster *needs* more shards if it has too few for its nodes, if their mean size is too large, or if more of them
-//! would relieve its busiest nodes. It doubles once it has had that need, and has been *calm*, at every look for a set time.
+//! The cluster *needs* more shards if it has too few for its nodes, or if their mean size is too large. The load never
+//! counts. It doubles once it has had that need, and has been *calm*, at every look for a set time.
 //! A split cannot be undone, so the most cautious member's settings count, and any doubt restarts the wait. A rollout is never
 //! calm: a node is starting or leaving throughout.
 
@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::process::config::ByteSize;
 use berth_shared::seam::BootInstant;
 use berth_shared::views::report::NodeState;
@@ -16,13 +17,25 @@ use berth_shared::views::report::NodeState;
 use super::command::SHARDS_ADVISED_MAX;
 use super::decide::Seen;
 use crate::membership::{GossipState, Thresholds};
+use crate::plan::has_fair_shares;
 
 /// State of the policy during one term as the planner.
 #[derive(Debug)]
 pub struct Growth {
     wait: Duration,
-    /// The plan's epoch, and since when the cluster has been calm and in need under it.
-    due: Option<(u64, BootInstant)>,
+    /// Set while the cluster is calm and needs more shards.
+    due: Option<Waiting>,
+    /// Set while it is calm and has enough shards for its nodes, until its plan is known to need no exchange.
+    exchange_due: Option<Waiting>,
+    /// The epoch of such a plan.
+    needs_no_exchange: Option<u64>,
+}
+
+/// A wait under the plan of one epoch.
+#[derive(Clone, Copy, Debug)]
+struct Waiting {
+    epoch: u64,
+    since: BootInstant,
 }
 
 /// The outlook of a cluster that needs more shards. Displays as a sentence for operators.
@@ -40,8 +53,6 @@ pub enum Need {
     Nodes(usize),
     /// The mean size of a shard exceeds this.
     Data(ByteSize),
-    /// The nodes that own the most shards are the busiest.
-    Relief,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,54 +66,85 @@ pub enum Next {
 
 impl Growth {
     pub fn new(wait: Duration) -> Self {
-        Self { wait, due: None }
+        Self { wait, due: None, exchange_due: None, needs_no_exchange: None }
     }
 
-    /// Returns `None` unless the cluster needs more shards, and all members want automatic splits. `is_allowed` tells whether the
-    /// cluster version allows them, and `would_relieve` whether one would relieve the busiest nodes.
-    pub fn look(&mut self, seen: Seen<'_>, is_allowed: bool, would_relieve: bool) -> Option<Outlook> {
+    /// Returns `None` unless the cluster needs more shards, and all members want automatic splits.
+    pub fn look(&mut self, seen: Seen<'_>, version: ClusterVersion) -> Option<Outlook> {
         let due = self.due.take();
         let count = seen.plan.shards().checked_mul(2).filter(|count| *count <= SHARDS_ADVISED_MAX)?;
-        let need = need(seen).or_else(|| (would_relieve && follows_load(seen)).then_some(Need::Relief))?;
-        let too_old = || (!is_allowed).then(|| "the cluster version does not allow splits yet".to_owned());
+        let need = need(seen, version)?;
+        let too_old =
+            || (version < ClusterVersion::SPLITS).then(|| "the cluster version does not allow splits yet".to_owned());
         if let Some(obstacle) = too_old().or_else(|| unrest(seen)) {
             return Some(Outlook { need, count, next: Next::Blocked(obstacle) });
         }
-        let since = due.filter(|(epoch, _)| *epoch == seen.plan.epoch).map_or(seen.now, |(_, since)| since);
-        self.due = Some((seen.plan.epoch, since));
-        let left = self.wait.saturating_sub(seen.now.since(since));
+        let due = self.due.insert(Waiting::continued(due, seen));
+        let left = self.wait.saturating_sub(seen.now.since(due.since));
         Some(Outlook { need, count, next: if left.is_zero() { Next::Double } else { Next::Wait(left) } })
+    }
+
+    /// True if it is time for [`Plan::with_exchanges`](crate::plan::Plan::with_exchanges), which completes the rule of fair shares.
+    /// It copies replicas, so it waits as a split does.
+    pub fn is_exchange_due(&mut self, seen: Seen<'_>, version: ClusterVersion) -> bool {
+        let due = self.exchange_due.take();
+        let wants_fair_shares = |facts: &GossipState| facts.splits.thresholds.is_some_and(|at| at.wants_fair_shares);
+        let is_wanted = self.needs_no_exchange != Some(seen.plan.epoch)
+            && version >= ClusterVersion::FAIR_SHARES
+            && known(seen).all(wants_fair_shares)
+            && unrest(seen).is_none()
+            && has_enough_for_fair_shares(seen);
+        self.exchange_due = is_wanted.then(|| Waiting::continued(due, seen));
+        self.exchange_due.is_some_and(|due| seen.now.since(due.since) >= self.wait)
+    }
+
+    /// Reports that no exchange would improve the plan of `epoch`.
+    pub fn found_no_exchange(&mut self, epoch: u64) {
+        self.needs_no_exchange = Some(epoch);
     }
 }
 
-fn need(Seen { plan, members, .. }: Seen<'_>) -> Option<Need> {
-    let known = || plan.members().iter().filter_map(|planned| Some(&members.get(planned.node)?.facts.splits));
-    let thresholds: Vec<Thresholds> = known().map(|facts| facts.thresholds).collect::<Option<_>>()?;
+impl Waiting {
+    /// A new plan restarts the wait.
+    fn continued(before: Option<Self>, seen: Seen<'_>) -> Self {
+        before
+            .filter(|before| before.epoch == seen.plan.epoch)
+            .unwrap_or(Self { epoch: seen.plan.epoch, since: seen.now })
+    }
+}
+
+fn need(seen: Seen<'_>, version: ClusterVersion) -> Option<Need> {
+    let thresholds: Vec<Thresholds> = known(seen).map(|facts| facts.splits.thresholds).collect::<Option<_>>()?;
     let shard_bytes = thresholds.iter().map(|at| at.shard_bytes).max()?;
-    let (nodes, shards) = (plan.members().len(), usize::from(plan.shards()));
-    if thresholds.iter().all(|at| has_too_few(at, nodes, shards)) {
+    let (nodes, shards) = (seen.plan.members().len(), usize::from(seen.plan.shards()));
+
+    let too_few_by_default = match version >= ClusterVersion::FAIR_SHARES {
+        true => !has_enough_for_fair_shares(seen),
+        // As in release 0.6.0, to which the cluster can still go back.
+        false => nodes >= 2 * shards,
+    };
+    let has_too_few = |at: &Thresholds| match at.wants_fair_shares {
+        true => too_few_by_default,
+        // One node does not count, so that a spare one causes no split.
+        false => nodes.saturating_sub(1).max(1) * usize::from(at.shards_per_node) > shards,
+    };
+    if thresholds.iter().all(has_too_few) {
         return Some(Need::Nodes(nodes));
     }
+
     // Only the mean is sure to halve with each doubling. A single entity can make one shard as large as it likes.
-    let stored_bytes: u128 = known().map(|facts| facts.stored_bytes.map(u128::from)).sum::<Option<_>>()?;
-    let replicas = shards * nodes.min(plan.replicas.into());
+    let stored_bytes: u128 = known(seen).map(|facts| facts.splits.stored_bytes.map(u128::from)).sum::<Option<_>>()?;
+    let replicas = shards * nodes.min(seen.plan.replicas.into());
     (stored_bytes > replicas as u128 * u128::from(shard_bytes)).then_some(Need::Data(ByteSize(shard_bytes)))
 }
 
-/// True if a member with these settings wants more shards for this many nodes, whatever the load.
-fn has_too_few(at: &Thresholds, nodes: usize, shards: usize) -> bool {
-    if at.follows_load {
-        // With fewer nodes, one of them would own two halves. It would be as busy as before, with smaller batches.
-        return nodes >= 2 * shards;
-    }
-    // One node does not count. A new cluster has exactly the shards that its nodes want, so a spare one would double them.
-    nodes.saturating_sub(1).max(1) * usize::from(at.shards_per_node) > shards
+fn has_enough_for_fair_shares(seen: Seen<'_>) -> bool {
+    has_fair_shares(seen.plan.shards(), &known(seen).map(|facts| facts.weight).collect::<Vec<_>>())
 }
 
-/// True if all members want the splits that relieve the busiest nodes.
-pub(super) fn follows_load(Seen { plan, members, .. }: Seen<'_>) -> bool {
-    let thresholds = |node| members.get(node)?.facts.splits.thresholds;
-    plan.members().iter().all(|planned| thresholds(planned.node).is_some_and(|at| at.follows_load))
+/// The facts of the plan's members, as far as gossip has them.
+fn known(Seen { plan, members, .. }: Seen<'_>) -> impl Iterator<Item = &GossipState> {
+    plan.members().iter().filter_map(move |planned| Some(&*members.get(planned.node)?.facts))
 }
 
 /// Returns why the cluster is not calm.
@@ -138,9 +180,8 @@ fn trouble(facts: &GossipState, epoch: u64, program: &str) -> Option<&'static st
 impl fmt::Display for Need {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Nodes(nodes) => write!(f, "there are too few shards for {nodes} nodes (cluster.shards_per_node)"),
+            Self::Nodes(nodes) => write!(f, "there are too few shards for {nodes} nodes"),
             Self::Data(size) => write!(f, "the shards are larger than {size} on average (cluster.shard_size)"),
-            Self::Relief => f.write_str("the busiest nodes own more shards than the others"),
         }
     }
 }

@@ -19,7 +19,6 @@ use super::command::is_founding;
 use super::decide::{Concerns, Decider, Proposal, Seen};
 use super::growth::{Growth, Next, Outlook};
 use super::raising;
-use super::skew_watch::SkewWatch;
 use crate::membership::Members;
 use crate::plan::{Candidate, MEMBERS_MAX, Plan};
 use crate::system;
@@ -85,7 +84,6 @@ impl Planner {
         tracing::info!(node = %self.node, ?term, "this node is now the planner");
         let mut decider = Decider::new(self.node, self.replace_after, self.seams.clock.now());
         let mut growth = Growth::new(self.split_after);
-        let mut skew = SkewWatch::new(&self.balance);
         let mut balancing = Balancing::new(&self.balance, &self.version, &self.seams);
         let mut in_force = InForce::default();
         let mut told = Concerns::default();
@@ -102,11 +100,11 @@ impl Planner {
                     pause = RETRY_PAUSE;
                 }
                 Ok(Some(plan)) => {
-                    let (proposal, outlook) = self.decide(&mut decider, &mut growth, &mut skew, &plan).await;
+                    let (proposal, outlook, is_exchange_due) = self.decide(&mut decider, &mut growth, &plan);
                     tell(&mut told, decider.concerns());
 
-                    // One look adopts at most one plan. A change of members goes before more replicas, a split, or a
-                    // shift of load.
+                    // One look adopts at most one plan. A change of members goes before more replicas, a split, an
+                    // exchange of followers, or a shift of load.
                     let adopted = match (self.count_reached(&plan), proposal) {
                         (Some(count), _) => self.double(&plan, count, "members have more shards than the plan").await,
                         (None, Some(proposal)) => self.adopt(&mut decider, plan, proposal).await,
@@ -115,6 +113,7 @@ impl Planner {
                             (None, Some(Outlook { need, count, next: Next::Double })) => {
                                 self.double(&plan, count, &need.to_string()).await
                             }
+                            (None, None) if is_exchange_due => self.exchange(&decider, &mut growth, plan).await,
                             (None, outlook) => self.shift(&mut balancing, &plan, outlook.is_some()).await,
                         },
                     };
@@ -226,22 +225,37 @@ impl Planner {
         Ok(())
     }
 
-    async fn decide(
+    /// Has a plan adopted in which followers have changed places, if `before` needs that.
+    async fn exchange(&self, decider: &Decider, growth: &mut Growth, before: Arc<Plan>) -> Result<(), system::Error> {
+        let Some(candidates) = decider.settled(before.epoch).map(<[Candidate]>::to_vec) else { return Ok(()) };
+        let of = before.clone();
+        let Some(next) = self.seams.spawner.blocking(move || of.with_exchanges(&candidates)).await else {
+            growth.found_no_exchange(before.epoch);
+            return Ok(());
+        };
+
+        let reason = "followers change places, so that the shards of an absent node spread evenly";
+        system::adopt(&next, reason, &self.mailbox, &self.registry, &self.seams).await?;
+        let replicas_to_copy = next.changes_since(&before).replicas;
+        tracing::info!(epoch = next.epoch, replicas_to_copy, "the plan changes: {reason}");
+        Ok(())
+    }
+
+    /// Returns the change of members that is due, the outlook on splits, and whether an exchange of followers is due.
+    fn decide(
         &self,
         decider: &mut Decider,
         growth: &mut Growth,
-        skew: &mut SkewWatch<'_>,
         plan: &Plan,
-    ) -> (Option<Proposal>, Option<Outlook>) {
+    ) -> (Option<Proposal>, Option<Outlook>, bool) {
         let members = self.members.borrow().clone();
         let connected: BTreeSet<NodeId> = (self.connected)().into_iter().collect();
         let seen = Seen { now: self.seams.clock.now(), plan, members: &members, connected: &connected };
 
-        let proposal = decider.decide(seen);
-        let would_relieve = proposal.is_none() && skew.look(seen).await;
-        let outlook = growth.look(seen, self.version.allows(ClusterVersion::SPLITS), would_relieve);
+        let version = self.version.get();
+        let outlook = growth.look(seen, version);
         self.outlook.send_replace(outlook.clone());
-        (proposal, outlook)
+        (decider.decide(seen), outlook, growth.is_exchange_due(seen, version))
     }
 
     /// Computes the plan after `before` for these candidates, and has it adopted if it differs.

@@ -52,8 +52,8 @@ fn settings_are_sent_as_three_numbers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_has_two_shards_per_founder_and_at_least_six() {
-    for (founders, expect, shards) in [(1, 1, 6), (3, 3, 6), (4, 4, 8), (5, 3, 10)] {
+async fn a_new_cluster_has_enough_shards_for_its_founders() {
+    for (founders, expect, shards) in [(1, 1, 6), (3, 3, 6), (4, 4, 12), (5, 3, 15), (7, 7, 21)] {
         let mut world = world(1, &vec![None; founders], expect);
         assert_eq!(founded(&mut world).await, [Some(shards)].into(), "{founders} founders");
     }
@@ -64,7 +64,7 @@ async fn an_init_counts_the_named_members() {
     let mut world = world(2, &[None; 5], 5);
     world.machines[0].config.init = Some((0..4).map(address).collect());
     world.machines.pop();
-    assert_eq!(founded(&mut world).await, [Some(8)].into());
+    assert_eq!(founded(&mut world).await, [Some(12)].into());
 }
 
 /// The seed decides which node has the lowest id.
@@ -109,7 +109,7 @@ async fn a_fresh_node_reports_the_proposers_number_while_that_is_set() {
 async fn a_later_node_reports_the_clusters_number_and_a_wrong_one_waits() {
     let mut world = world(4, &[None; 4], 4);
     founded(&mut world).await;
-    for (shards, joins) in [(None, true), (Some(8), true), (Some(64), false)] {
+    for (shards, joins) in [(None, true), (Some(12), true), (Some(64), false)] {
         // Each one's only seed is the machine before it.
         let number = world.machines.len();
         world.add(address(number), vec![address(number - 1)], 1);
@@ -117,6 +117,6 @@ async fn a_later_node_reports_the_clusters_number_and_a_wrong_one_waits() {
         world.start(number);
         world.pass(Duration::from_secs(3)).await;
         assert_eq!(world.machines[number].cluster().is_some(), joins, "{shards:?}");
-        assert_eq!(reported(&world, number).await, shards.or(Some(8)));
+        assert_eq!(reported(&world, number).await, shards.or(Some(12)));
     }
 }

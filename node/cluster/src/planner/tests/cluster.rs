@@ -12,6 +12,9 @@ use crate::membership::{ArchiveGossip, GossipState, Member, Members, SplitGossip
 use crate::plan::{Candidate, Plan};
 
 pub(super) const GIB: u64 = 1 << 30;
+/// The thresholds of a node with the default settings.
+pub(super) const DEFAULTS: Thresholds =
+    Thresholds { shards_per_node: 1, shard_bytes: 4 * GIB, wants_fair_shares: true };
 
 #[derive(Clone, Debug)]
 pub(crate) struct Cluster {
@@ -61,7 +64,7 @@ impl Cluster {
         let splits = SplitGossip {
             counts: hosted.iter().filter(|_| plan.is_doubled()).map(|shard| (*shard, plan.shards())).collect(),
             planned: plan.is_doubled().then(|| plan.shards()),
-            thresholds: Some(Thresholds { shards_per_node: 2, shard_bytes: 4 * GIB, follows_load: false }),
+            thresholds: Some(DEFAULTS),
             stored_bytes: Some(self.data_bytes / u64::from(plan.shards()) * hosted.len() as u64),
         };
         let facts = GossipState {

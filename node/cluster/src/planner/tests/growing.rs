@@ -3,14 +3,18 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use berth_shared::seam::BootInstant;
-use berth_shared::views::report::NodeState;
+use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::ids::NodeId;
+use berth_shared::seam::random::SeededRandom;
+use berth_shared::seam::{BootInstant, Random};
+use berth_shared::views::report::{Member, NodeState};
 
-use super::cluster::{Cluster, GIB};
+use super::cluster::{Cluster, DEFAULTS, GIB};
 use crate::membership::Thresholds;
+use crate::plan::tests::unfair_owner;
+use crate::plan::{Candidate, Plan};
 use crate::planner::decide::Seen;
 use crate::planner::growth::{Growth, Next, Outlook};
-use crate::planner::skew::Skew;
 
 const MINUTE: Duration = Duration::from_secs(60);
 const WAIT: Duration = Duration::from_secs(900);
@@ -19,9 +23,9 @@ struct Run {
     cluster: Cluster,
     growth: Growth,
     now: BootInstant,
-    is_allowed: bool,
-    /// The processor use of a node, by the number of shards that it owns. With it, all nodes have the default settings.
-    cores: Option<fn(f64) -> f64>,
+    version: ClusterVersion,
+    /// The settings of the first member. All others have the defaults.
+    settings: Option<Thresholds>,
 }
 
 impl Run {
@@ -30,23 +34,46 @@ impl Run {
             cluster: Cluster::of(nodes),
             growth: Growth::new(WAIT),
             now: BootInstant(0),
-            is_allowed: true,
-            cores: None,
+            version: ClusterVersion::NEWEST,
+            settings: Some(DEFAULTS),
         }
     }
 
-    fn look(&mut self) -> Option<Outlook> {
-        for place in (0..self.cluster.members.len()).filter(|_| self.cores.is_some()) {
-            let defaults = Thresholds { shards_per_node: 1, shard_bytes: 4 * GIB, follows_load: true };
-            self.cluster.facts(place).splits.thresholds = Some(defaults);
-        }
+    fn ask<T>(&mut self, question: impl FnOnce(&mut Growth, Seen<'_>, ClusterVersion) -> T) -> T {
+        self.cluster.facts(0).splits.thresholds = self.settings;
         let (members, connected) = (self.cluster.gossip(), BTreeSet::new());
         let seen = Seen { now: self.now, plan: &self.cluster.plan, members: &members, connected: &connected };
-        let would_relieve = self.cores.zip(Skew::of(seen.plan, &members)).is_some_and(|(cores, skew)| {
-            let of_members = members.iter().map(|member| (member.node, cores(member.facts.led.len() as f64)));
-            skew.shows_in(&of_members.collect(), 0.25)
-        });
-        self.growth.look(seen, self.is_allowed, would_relieve)
+        question(&mut self.growth, seen, self.version)
+    }
+
+    fn look(&mut self) -> Option<Outlook> {
+        self.ask(Growth::look)
+    }
+
+    fn is_exchange_due(&mut self) -> bool {
+        self.ask(Growth::is_exchange_due)
+    }
+
+    /// Does what the planner would for these nodes, until it has nothing left to do.
+    fn come_to_rest(&mut self, nodes: &[Candidate]) {
+        let mut next = Some(self.cluster.plan.clone());
+        while let Some(plan) = next {
+            self.cluster = Cluster::with_plan(plan.next(nodes).unwrap_or(plan));
+            assert!(!self.is_exchange_due() && self.look().is_none_or(|outlook| outlook.next == Next::Wait(WAIT)));
+
+            self.now = self.now + WAIT;
+            next = match (self.look(), self.is_exchange_due()) {
+                (Some(Outlook { count, next: Next::Double, .. }), false) => self.cluster.plan.doubled_to(count),
+                (None, true) => self.cluster.plan.with_exchanges(nodes),
+                other => panic!("{other:?}"),
+            };
+        }
+    }
+
+    /// Returns the number of shards at which the cluster stays.
+    fn grow_to(&mut self, nodes: u64) -> u16 {
+        self.cluster.settle(1..=nodes);
+        self.pass(100)
     }
 
     /// Looks once a minute, and completes each doubling at once. Returns the number of shards afterwards.
@@ -62,68 +89,98 @@ impl Run {
         self.cluster.plan.shards()
     }
 
-    /// Five calm nodes with six shards, which want twelve.
+    /// Four calm nodes with six shards, which want twelve.
     fn grown() -> Self {
         let mut run = Self::of(3);
-        run.cluster.settle(1..=5);
+        run.cluster.settle(1..=4);
         run
     }
 }
 
 #[test]
-fn growing_from_3_to_12_nodes_ends_with_24_shards() {
+fn growing_from_3_to_12_nodes_ends_with_48_shards() {
     let mut run = Run::of(3);
     assert_eq!(run.look(), None);
     run.cluster.settle(1..=12);
     let outlook = run.look().unwrap().to_string();
     assert!(outlook.contains("for 12 nodes") && outlook.ends_with("12 shards within 15 min"), "{outlook}");
-    assert_eq!([run.pass(15), run.pass(1), run.pass(15), run.pass(1), run.pass(100)], [6, 12, 12, 24, 24]);
+    assert_eq!([run.pass(15), run.pass(1), run.pass(15), run.pass(1), run.pass(100)], [6, 12, 12, 24, 48]);
     assert_eq!(run.look(), None);
 }
 
 #[test]
-fn default_splits_need_a_gain() {
-    let shards = |cores: fn(f64) -> f64| {
-        [3, 4, 5, 6, 8, 9, 12].map(|nodes| {
-            let mut run = Run { cores: Some(cores), ..Run::of(3) };
-            run.cluster.settle(1..=nodes);
-            run.pass(200)
+fn the_shards_follow_the_nodes_as_the_manual_says() {
+    let shards = [1, 2, 3, 4, 5, 6, 7, 8, 9, 13, 14].map(|nodes| Run::of(3).grow_to(nodes));
+    assert_eq!(shards, [6, 6, 6, 12, 24, 12, 24, 24, 48, 48, 96]);
+}
+
+#[test]
+fn no_node_owns_a_quarter_above_its_fair_share() {
+    for (zones, seed) in [(0, 1), (3, 2), (4, 3)] {
+        let random = SeededRandom::new(seed);
+        let node = |number: usize| Candidate {
+            zone: (zones > 0).then(|| format!("zone-{}", number % zones)),
+            ..Member { node: NodeId(random.next_u64()), address: format!("n{number}:1") }.into()
+        };
+        let nodes: Vec<Candidate> = (0..100).map(node).collect();
+
+        let mut run = Run { cluster: Cluster::with_plan(Plan::first(&nodes[..3], 6, 3)), ..Run::of(3) };
+        for count in 3..=nodes.len() {
+            run.come_to_rest(&nodes[..count]);
+            let plan = &run.cluster.plan;
+            let shards = usize::from(plan.shards());
+            assert!(shards < 16 * count, "{count} nodes in {zones} zones have {shards} shards");
+            assert_eq!(unfair_owner(plan), None, "{count} nodes in {zones} zones have {shards} shards");
+        }
+    }
+}
+
+#[test]
+fn fair_shares_wait_for_their_cluster_version() {
+    let held = || Run { version: ClusterVersion(22), ..Run::of(3) };
+    assert_eq!([4, 11, 12].map(|nodes| held().grow_to(nodes)), [6, 6, 12]);
+
+    // An outlook would raise an alert, and pause the balancing by load.
+    let mut run = held();
+    run.grow_to(4);
+    assert_eq!(run.look(), None);
+    run.version = ClusterVersion::FAIR_SHARES;
+    assert_eq!([run.pass(15), run.pass(1)], [6, 12]);
+}
+
+#[test]
+fn explicit_settings_keep_their_meaning() {
+    let two_per_node = Thresholds { shards_per_node: 2, wants_fair_shares: false, ..DEFAULTS };
+    for (settings, expected) in [(None, [6, 6, 6]), (Some(two_per_node), [6, 12, 24])] {
+        assert_eq!([4, 5, 12].map(|nodes| Run { settings, ..Run::of(3) }.grow_to(nodes)), expected);
+    }
+}
+
+#[test]
+fn exchanges_wait_for_a_calm_cluster_with_the_default_rule() {
+    let minutes_until_due = |change: fn(&mut Run)| {
+        let mut run = Run::of(3);
+        change(&mut run);
+        (0..60).find(|minute| {
+            run.now = BootInstant(0) + MINUTE * *minute;
+            run.is_exchange_due()
         })
     };
 
-    assert_eq!(shards(|owned| owned), [6, 12, 12, 6, 24, 24, 12], "owners do all the work");
-    assert_eq!(shards(|owned| 4.0 + owned / 2.0), [6, 6, 6, 6, 6, 6, 12], "followers do most of it");
-    assert_eq!(shards(|owned| 1.0 + owned)[4..], [6, 6, 12], "owning costs too little for two doublings");
-    assert_eq!(shards(|owned| owned / 10.0), [6, 6, 6, 6, 6, 6, 12], "the nodes are nearly idle");
-}
-
-#[test]
-fn an_explicit_number_of_shards_ignores_the_load() {
-    let mut run = Run::of(3);
-    run.cluster.settle(1..=4);
-    let (members, connected) = (run.cluster.gossip(), BTreeSet::new());
-    let seen = Seen { now: run.now, plan: &run.cluster.plan, members: &members, connected: &connected };
-
-    assert_eq!(run.growth.look(seen, true, true), None);
-}
-
-#[test]
-fn shards_in_proportion_to_weights_are_not_skewed() {
-    let mut run = Run::of(3);
-    run.cluster.settle(1..=4);
-    assert!(Skew::of(&run.cluster.plan, &run.cluster.gossip()).is_some());
-
-    for place in 0..4 {
-        let facts = run.cluster.facts(place);
-        facts.weight = (facts.led.len() as u32).try_into().unwrap();
-    }
-    assert!(Skew::of(&run.cluster.plan, &run.cluster.gossip()).is_none());
+    assert_eq!(minutes_until_due(|_| {}), Some(15));
+    assert_eq!(minutes_until_due(|run| run.version = ClusterVersion(22)), None);
+    assert_eq!(minutes_until_due(|run| run.settings = None), None);
+    assert_eq!(minutes_until_due(|run| run.settings = Some(Thresholds { wants_fair_shares: false, ..DEFAULTS })), None);
+    assert_eq!(minutes_until_due(|run| run.cluster.silence(1)), None);
+    assert_eq!(minutes_until_due(|run| run.cluster.settle(1..=4)), None, "the split comes first");
+    assert_eq!(minutes_until_due(|run| run.growth.found_no_exchange(run.cluster.plan.epoch)), None);
 }
 
 #[test]
 fn five_slow_rollouts_cause_no_split() {
-    for nodes in [3, 4] {
+    for (nodes, shards) in [(3, 6), (4, 12)] {
         let mut run = Run::of(nodes);
+        run.grow_to(nodes);
         for oldest in 1..=5 * nodes {
             run.cluster.settle(oldest..=oldest + nodes);
             run.cluster.facts(nodes as usize).state = NodeState::Recovering;
@@ -134,23 +191,16 @@ fn five_slow_rollouts_cause_no_split() {
             run.cluster.facts(0).state = NodeState::Leaving;
             run.pass(20);
             run.cluster.settle(oldest + 1..=oldest + nodes);
-            assert_eq!(run.pass(1), 6, "{nodes} nodes, replacement {oldest}");
+            assert_eq!(run.pass(1), shards, "{nodes} nodes, replacement {oldest}");
         }
     }
-}
-
-#[test]
-fn one_spare_node_causes_no_split() {
-    let mut run = Run::of(3);
-    run.cluster.settle(1..=4);
-    assert_eq!(run.pass(60), 6);
 }
 
 #[test]
 fn any_unrest_is_named_and_restarts_the_wait() {
     type Upset = fn(&mut Run);
     let upsets: [(Upset, &str); 11] = [
-        (|run| run.is_allowed = false, "the cluster version"),
+        (|run| run.cluster.facts(1).state = NodeState::Recovering, "n2:1 is not ready"),
         (|run| run.cluster.silence(1), "n2:1 is away"),
         (|run| drop(run.cluster.members.remove(1)), "n2:1 is away"),
         (|run| run.cluster.members.push(Cluster::of(6).members.remove(5)), "n6:1 is joining or leaving"),
@@ -170,16 +220,23 @@ fn any_unrest_is_named_and_restarts_the_wait() {
         let outlook = run.look().unwrap().to_string();
         assert!(outlook.contains(named), "{named}: {outlook}");
         assert_eq!(run.pass(20), 6, "{named}");
-        (run.cluster, run.is_allowed) = (calm, true);
+        run.cluster = calm;
         assert_eq!([run.pass(15), run.pass(1)], [6, 12], "{named}");
     }
+}
+
+#[test]
+fn a_cluster_version_without_splits_is_named() {
+    let mut run = Run { version: ClusterVersion::FIRST, ..Run::of(3) };
+    assert_eq!(run.grow_to(12), 6);
+    assert!(run.look().unwrap().to_string().contains("the cluster version"));
 }
 
 #[test]
 fn a_new_plan_restarts_the_wait() {
     let mut run = Run::grown();
     run.pass(14);
-    run.cluster.settle(2..=6);
+    run.cluster.settle(2..=5);
     assert_eq!([run.pass(15), run.pass(1)], [6, 12]);
 }
 
@@ -195,7 +252,7 @@ fn the_most_cautious_member_decides() {
         let thresholds = settings.map(|(shards_per_node, shard_bytes)| Thresholds {
             shards_per_node,
             shard_bytes,
-            follows_load: false,
+            wants_fair_shares: false,
         });
         run.cluster.facts(1).splits.thresholds = thresholds;
         assert_eq!((run.look(), run.pass(20)), (None, 6), "{settings:?}");
@@ -204,7 +261,7 @@ fn the_most_cautious_member_decides() {
 
 #[test]
 fn shards_of_5_gib_double_once() {
-    for nodes in [1, 3, 4] {
+    for nodes in [1, 3] {
         let mut run = Run::of(nodes);
         run.cluster.data_bytes = 6 * 5 * GIB;
         run.cluster.settle(1..=nodes);
@@ -214,7 +271,7 @@ fn shards_of_5_gib_double_once() {
 
 #[test]
 fn only_a_known_mean_size_counts() {
-    let mut run = Run::of(4);
+    let mut run = Run::of(3);
     run.cluster.facts(0).splits.stored_bytes = Some(60 * GIB);
     assert_eq!(run.look(), None, "one large node");
     run.cluster.facts(1).splits.stored_bytes = Some(60 * GIB);

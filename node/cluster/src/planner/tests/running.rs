@@ -12,9 +12,11 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::cluster::Cluster;
 use crate::bootstrap::InitRecord;
 use crate::membership::{GossipState, Member, Members};
 use crate::metrics::Metrics;
+use crate::plan::tests::unfair_owner;
 use crate::planner::{Balance, Planner};
 use crate::plans::Plans;
 use crate::system::{self, pair::System};
@@ -28,6 +30,32 @@ struct Seen {
 }
 
 impl Seen {
+    fn planner(&self, system: &System, plans: &Plans) -> Planner {
+        let connected = self.connected.clone();
+        Planner {
+            node: NodeId(1),
+            replace_after: Duration::from_secs(10),
+            split_after: Duration::from_secs(900),
+            version: Committed::new(ClusterVersion::NEWEST),
+            outlook: watch::Sender::new(None),
+            balance: Balance {
+                after: Duration::from_secs(180),
+                cpu_percent: 25,
+                ask: Arc::new(|_| Box::pin(std::future::ready(None))),
+                view: watch::Sender::default(),
+                metrics: Metrics::new(&berth_shared::telemetry::Metrics::new(&[]).unwrap()),
+            },
+            shard: system.shards[0].clone(),
+            group: system.group.clone(),
+            mailbox: system.mailbox.clone(),
+            registry: system.registry.clone(),
+            members: self.members.subscribe(),
+            connected: Arc::new(move || connected.lock().clone()),
+            newest: plans.watch(),
+            seams: self.seams.clone(),
+        }
+    }
+
     fn set(&self, live: &[u64], silent: &[u64]) {
         let member = |number: u64, is_live: bool| Member {
             node: NodeId(number),
@@ -74,37 +102,16 @@ impl Seen {
 }
 
 #[tokio::test(start_paused = true)]
-#[expect(clippy::too_many_lines, reason = "its steps build on each other")]
 async fn whoever_leads_has_the_next_plan_adopted_and_begins_anew_with_each_term() {
     let seams = Seams::simulated(5);
     let seconds = |seconds: u64| seams.spawner.sleep(Duration::from_secs(seconds));
     let disks = [SimulatedDisk::new(), SimulatedDisk::new()];
-    let System { group, mailbox, registry, shards, stores: _stores } = System::open(&disks, &seams).await;
+    let system = System::open(&disks, &seams).await;
     let seen = Seen { connected: Arc::default(), members: watch::Sender::new(Arc::default()), seams: seams.clone() };
     seen.set(&[1, 2, 3], &[]);
-    let (connected, plans) = (seen.connected.clone(), Plans::default());
-    let planner = Planner {
-        node: NodeId(1),
-        replace_after: Duration::from_secs(10),
-        split_after: Duration::from_secs(900),
-        version: Committed::new(ClusterVersion::NEWEST),
-        outlook: watch::Sender::new(None),
-        balance: Balance {
-            after: Duration::from_secs(180),
-            cpu_percent: 25,
-            ask: Arc::new(|_| Box::pin(std::future::ready(None))),
-            view: watch::Sender::default(),
-            metrics: Metrics::new(&berth_shared::telemetry::Metrics::new(&[]).unwrap()),
-        },
-        shard: shards[0].clone(),
-        group: group.clone(),
-        mailbox: mailbox.clone(),
-        registry: registry.clone(),
-        members: seen.members.subscribe(),
-        connected: Arc::new(move || connected.lock().clone()),
-        newest: plans.watch(),
-        seams: seams.clone(),
-    };
+    let plans = Plans::default();
+    let planner = seen.planner(&system, &plans);
+    let System { group, mailbox, registry, shards, stores: _stores } = system;
     let shutdown = CancellationToken::new();
     system::follow(shards[1].clone(), plans.clone(), &seams, shutdown.clone());
     let planning = seams.spawner.spawn(shutdown.clone().run_until_cancelled_owned(planner.run()));
@@ -166,4 +173,35 @@ async fn whoever_leads_has_the_next_plan_adopted_and_begins_anew_with_each_term(
     assert_eq!((healed.founded(), healed.shards()), (16, 64));
     shutdown.cancel();
     assert!(planning.await.unwrap().is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_planner_splits_and_then_exchanges_followers() {
+    let (seams, disks) = (Seams::simulated(5), [SimulatedDisk::new(), SimulatedDisk::new()]);
+    let (system, plans) = (System::open(&disks, &seams).await, Plans::default());
+    let seen = Seen { connected: Arc::default(), members: watch::Sender::new(Arc::default()), seams: seams.clone() };
+    seen.set(&(1..=12).collect::<Vec<_>>(), &[]);
+
+    let shutdown = CancellationToken::new();
+    let planner = Planner { split_after: Duration::from_secs(5), ..seen.planner(&system, &plans) };
+    system::follow(system.shards[1].clone(), plans.clone(), &seams, shutdown.clone());
+    seams.spawner.spawn(shutdown.clone().run_until_cancelled_owned(planner.run()));
+    let members = (1..=12).map(|n| report::Member { node: NodeId(n), address: format!("n{n}:1") }).collect();
+    let record = InitRecord { cluster: ClusterId(7), members, shards: 12, replicas: 3 };
+    let System { group, mailbox, registry, shards: _shards, stores: _stores } = system;
+    let (plan, stop) = (plans.watch(), shutdown.clone());
+    seams.spawner.spawn(system::initialise(record.into(), group.clone(), mailbox, registry, plan, seams.clone(), stop));
+    group.lead(Some(3)).await;
+
+    // The members carry out each plan within a second. Every plan lasts longer than that.
+    let mut stages = Vec::new();
+    for _ in 0..60 {
+        seams.spawner.sleep(Duration::from_secs(1)).await;
+        let Some(plan) = plans.newest() else { continue };
+        seen.members.send_replace(Arc::new(Cluster::with_plan(plan.as_ref().clone()).gossip()));
+        stages.push((plan.shards(), unfair_owner(&plan).is_none()));
+    }
+    stages.dedup();
+    assert_eq!(stages, [(12, false), (24, false), (48, false), (48, true)]);
+    shutdown.cancel();
 }
