@@ -1,4 +1,5 @@
-//! Finds the *late* receivers, whose backlogs would need more than a minute to drain. Pure.
+//! Finds the *late* receivers, whose backlogs would need more than a minute to drain, and the sources to hold back for
+//! them. Pure.
 
 use std::collections::BTreeMap;
 
@@ -6,8 +7,12 @@ use berth_shared::key::EntityKey;
 use berth_shared::seam::BootInstant;
 
 use super::sources::Sources;
-use crate::state::agenda::Source;
 use crate::state::agenda::drain::{DRAIN_TIME_MAX, Drain, MEASURED_MIN};
+use crate::state::agenda::widening::Widening;
+use crate::state::agenda::{Feeders, Source};
+
+/// Limit on the sources that are published per kind.
+const SOURCES_MAX: usize = 4096;
 
 /// Has only the kinds and receivers with waiting messages.
 #[derive(Debug, Default)]
@@ -19,6 +24,8 @@ pub(super) struct Forecast {
 struct Kind {
     drain: Drain,
     receivers: BTreeMap<EntityKey, Receiver>,
+    /// Set while a receiver is late. It is one for all of them, because a producer may use a new receiver for each command.
+    widening: Option<Widening>,
 }
 
 #[derive(Debug)]
@@ -31,7 +38,7 @@ impl Forecast {
     pub(super) fn add(&mut self, receiver: &EntityKey, source: Source, now: BootInstant) {
         let drain = Drain::new(now);
         let kind = self.kinds.entry(receiver.kind().to_owned());
-        let kind = kind.or_insert_with(|| Kind { drain, receivers: BTreeMap::new() });
+        let kind = kind.or_insert_with(|| Kind { drain, receivers: BTreeMap::new(), widening: None });
         let own = kind.receivers.entry(receiver.clone());
         own.or_insert_with(|| Receiver { drain, sources: Sources::default() }).sources.add(source);
     }
@@ -54,14 +61,42 @@ impl Forecast {
         }
     }
 
-    /// The late receivers of each kind, those with the longest backlogs first. If room is short, every backlog is late
-    /// that has lasted for some seconds.
+    /// The sources to hold back. It must be called about once a second, because it also follows the growth of the backlogs.
+    pub(super) fn feeders(&mut self, now: BootInstant, is_room_short: bool) -> Feeders {
+        let mut feeders = Feeders::default();
+        for kind in self.kinds.values_mut() {
+            kind.follow_growth(now, is_room_short);
+            let Some(Widening { reach, .. }) = kind.widening else { continue };
+
+            let late = kind.late(now, is_room_short).into_iter();
+            let held =
+                late.flat_map(|(receiver, sources)| sources.within(reach).map(move |counted| (receiver, counted)));
+            held.take(SOURCES_MAX)
+                .for_each(|(receiver, (source, messages))| feeders.add(receiver, source, messages, reach));
+        }
+        feeders
+    }
+
+    #[cfg(test)]
     pub(super) fn late(&self, now: BootInstant, is_room_short: bool) -> Vec<Vec<(&EntityKey, &Sources)>> {
         self.kinds.values().map(|kind| kind.late(now, is_room_short)).collect()
     }
 }
 
 impl Kind {
+    fn follow_growth(&mut self, now: BootInstant, is_room_short: bool) {
+        let messages: usize = self.late(now, is_room_short).iter().map(|(_, sources)| sources.waiting()).sum();
+        if messages == 0 {
+            self.widening = None;
+        } else if let Some(is_new_peak) = self.widening.get_or_insert_with(|| Widening::new(now)).observe(messages, now)
+        {
+            self.receivers.values_mut().for_each(|receiver| receiver.sources.review(is_new_peak));
+        }
+    }
+
+    /// The late receivers, those with the longest backlogs first. If room is short, every backlog is late that has lasted for
+    /// some seconds.
+    ///
     /// Receivers take turns, so a backlog ends after all shorter ones, and after as many messages of each longer one. A
     /// receiver's own pace says little at first, because it rises as the others end. Later it reveals a slow receiver among
     /// quick ones.

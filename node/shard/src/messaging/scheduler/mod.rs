@@ -26,7 +26,7 @@ use berth_shared::seam::{BootInstant, Seams};
 use crate::Shard;
 use crate::executor::agenda::costs::TURN;
 use crate::executor::agenda::mailbox::{Done, InternalMailbox};
-use crate::state::agenda::{AGENDA_PAGE_BYTES_MAX, Feeders, Lateness, entity_of, is_backlogged, read_due};
+use crate::state::agenda::{AGENDA_PAGE_BYTES_MAX, Lateness, entity_of, is_backlogged, read_due};
 use cursors::{Cursors, PAGE_ROWS};
 use forecast::Forecast;
 use rota::{Rota, Row, Turn};
@@ -44,8 +44,6 @@ const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after a turn in which nothing was decided, and after a failed read.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const READ_PAUSE: Duration = Duration::from_secs(5);
-/// Limit on the sources that are published per kind.
-const SOURCES_MAX: usize = 4096;
 
 pub(super) struct Scheduler<'a> {
     shard: &'a Shard,
@@ -292,13 +290,7 @@ impl<'a> Scheduler<'a> {
             let agenda = &self.shard.machine().agenda;
             agenda.is_half_full && agenda.backlogs.bytes() > agenda.bytes() / 2
         };
-        let (late, mut feeders) = (self.forecast.late(now, is_room_short), Feeders::default());
-        for receivers in late {
-            let all = receivers
-                .into_iter()
-                .flat_map(|(receiver, sources)| sources.present().map(move |counted| (receiver, counted)));
-            all.take(SOURCES_MAX).for_each(|(receiver, (source, messages))| feeders.add(receiver, source, messages));
-        }
+        let feeders = self.forecast.feeders(now, is_room_short);
         self.shard.machine().agenda.lateness = Lateness { timer, postponed, feeders };
     }
 }

@@ -1,12 +1,16 @@
-//! Keeps the newest sources of one backlog. A sample of its newest messages would not do, because a single command can
-//! cause thousands of them, and would hide all other producers. Pure.
+//! Keeps the newest and the largest sources of one backlog, and tells which have caused it. A sample of its newest messages
+//! would not do, because a single command can cause thousands of them, and would hide all other producers. Pure.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::state::agenda::Source;
+use crate::state::agenda::widening::Reach;
+use crate::state::agenda::{MESSAGES_MIN, Source, main_families};
 
-/// Once a backlog has twice as many sources, only this many are kept.
+/// Once a backlog has twice as many sources, only this many of the newest are kept.
 const KEPT: usize = 128;
+/// So are this many of the largest, because a source that is held back soon becomes the oldest.
+const LARGEST_KEPT: usize = 64;
 
 /// A backlog runs in order, so the counts of its added and finished messages tell which sources it still has.
 #[derive(Debug, Default)]
@@ -14,6 +18,8 @@ pub(super) struct Sources {
     seen: BTreeMap<Source, Seen>,
     added: usize,
     finished: usize,
+    /// The length of the backlog at the last review.
+    reviewed: usize,
 }
 
 #[derive(Debug, Default)]
@@ -22,20 +28,44 @@ struct Seen {
     messages: usize,
     /// The number of its newest message, counted from 1.
     newest: usize,
+    /// Its messages since the last review.
+    recent: usize,
+    /// True if it has made the backlog grow when that was already late.
+    is_blamed: bool,
 }
 
 impl Sources {
     pub(super) fn add(&mut self, source: Source) {
         self.added += 1;
         let seen = self.seen.entry(source).or_default();
-        let earlier = if seen.newest > self.finished { seen.messages } else { 0 };
-        *seen = Seen { messages: earlier + 1, newest: self.added };
+        if seen.newest <= self.finished {
+            *seen = Seen::default();
+        }
+        *seen = Seen { messages: seen.messages + 1, newest: self.added, recent: seen.recent + 1, ..*seen };
 
         if self.seen.len() == 2 * KEPT {
+            let mut present: Vec<_> = self.present().collect();
+            present.sort_unstable_by_key(|(_, messages)| Reverse(*messages));
+            let largest: BTreeSet<Source> = present.into_iter().take(LARGEST_KEPT).map(|(source, _)| source).collect();
+
             let mut numbers: Vec<usize> = self.seen.values().map(|seen| seen.newest).collect();
             numbers.sort_unstable();
-            self.seen.retain(|_, seen| seen.newest >= numbers[KEPT]);
+            self.seen.retain(|source, seen| seen.newest >= numbers[KEPT] || largest.contains(source));
         }
+    }
+
+    /// Ends a period. If the late backlogs have a new peak and this one has grown, the main senders of that period are blamed,
+    /// however small their part of the whole backlog is.
+    pub(super) fn review(&mut self, is_new_peak: bool) {
+        let recent = self.seen.iter().map(|(source, seen)| (*source, seen.recent));
+        let has_grown = is_new_peak && self.waiting() > self.reviewed;
+        let blamed = if has_grown { main_families(recent, MESSAGES_MIN) } else { BTreeSet::new() };
+
+        for (source, seen) in &mut self.seen {
+            seen.is_blamed |= blamed.contains(&source.family());
+            seen.recent = 0;
+        }
+        self.reviewed = self.waiting();
     }
 
     /// Notes that the oldest message has left the backlog.
@@ -47,8 +77,16 @@ impl Sources {
         self.added - self.finished
     }
 
+    /// The sources to hold back, each with its number of messages.
+    pub(super) fn within(&self, reach: Reach) -> impl Iterator<Item = (Source, usize)> {
+        let causes = main_families(self.present(), 1);
+        self.present().filter(move |(source, _)| {
+            reach == Reach::Similar || causes.contains(&source.family()) || self.seen[source].is_blamed
+        })
+    }
+
     /// The sources of waiting messages, each with its number of messages.
-    pub(super) fn present(&self) -> impl Iterator<Item = (Source, usize)> {
+    fn present(&self) -> impl Iterator<Item = (Source, usize)> {
         let present = self.seen.iter().filter(|(_, seen)| seen.newest > self.finished);
         present.map(|(source, seen)| (*source, seen.messages))
     }
@@ -80,5 +118,13 @@ mod tests {
         }
         assert_eq!(sources.present().next(), Some((steady, 1000)));
         assert!((KEPT..2 * KEPT).contains(&sources.present().count()));
+    }
+
+    #[test]
+    fn a_cause_outlasts_a_crowd_of_quiet_senders() {
+        let (mut sources, busy) = (Sources::default(), Source(1, 1, 0));
+        (0..500).for_each(|_| sources.add(busy));
+        (1..1000).for_each(|family| sources.add(Source(1, 1, family)));
+        assert!(sources.within(Reach::Causes).eq([(busy, 500)]));
     }
 }

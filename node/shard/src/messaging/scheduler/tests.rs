@@ -14,7 +14,7 @@ use berth_shared::seam::BootInstant;
 use super::cursors::{Cursors, PAGE_ROWS};
 use super::forecast::Forecast;
 use super::rota::{Rota, Row};
-use crate::state::agenda::{Backlogs, Source, timer};
+use crate::state::agenda::{BackPressure, Backlogs, Source, timer};
 
 const TURN: Duration = Duration::from_millis(20);
 
@@ -145,4 +145,66 @@ fn only_backlogs_beyond_a_minute_are_late() {
     assert_eq!(late(&[(200, 50), (900, 50)], 10), ["1"]);
     assert_eq!(late(&[(1, 0); 100], 10).len(), 100);
     assert_eq!(late(&[(9000, 8000), (300, 100)], 60), ["1"], "a quick receiver hides no slow one");
+}
+
+/// What happened to the commands for a ledger that books ten messages a second.
+#[derive(Debug, Default)]
+struct Booked {
+    refused: BTreeSet<u32>,
+    waiting_max: usize,
+}
+
+/// Plays ten minutes. For each second, `commands` gives the families that send, each with its number of messages. A refusal
+/// takes two seconds to reach them, as by gossip.
+fn book(commands: impl Fn(u32) -> Vec<(u32, usize)>) -> Booked {
+    let (mut forecast, ledger, mut booked) = (Forecast::default(), key("ledger", "platform"), Booked::default());
+    let (mut pressures, mut waiting) = ([BackPressure::default(), BackPressure::default()], 0);
+    let source = |family| Source(1, xxhash_rust::xxh3::xxh3_64(ledger.as_str().as_bytes()) as u32, family);
+
+    for second in 0..600 {
+        let now = BootInstant(0) + Duration::from_secs(second.into());
+        for (family, messages) in commands(second) {
+            if pressures[0].fed_by(source(family)).is_some() {
+                booked.refused.insert(family);
+            } else {
+                (0..messages).for_each(|_| forecast.add(&ledger, source(family), now));
+                waiting += messages;
+            }
+        }
+        booked.waiting_max = booked.waiting_max.max(waiting);
+
+        (0..waiting.min(10)).for_each(|_| forecast.finish(&ledger, true, now));
+        waiting = waiting.saturating_sub(10);
+        pressures.swap(0, 1);
+        pressures[1] = BackPressure::read([forecast.feeders(now, false).to_string().as_str()]);
+    }
+    booked
+}
+
+#[test]
+fn a_busy_tenant_is_refused_alone() {
+    for quiet in [11, 1000] {
+        let booked = book(|second| vec![(0, 500), (1 + second % quiet, 1), (1 + (second + 5) % quiet, 1)]);
+        assert_eq!(booked.refused, [0].into(), "{quiet} quiet tenants");
+    }
+}
+
+#[test]
+fn a_second_busy_tenant_is_refused_while_it_is_still_small() {
+    let booked = book(|second| match second {
+        0 => vec![(0, 9000)],
+        1..12 => Vec::new(),
+        12..30 => vec![(1, 30)],
+        _ => vec![(1, 30), (2, 1)],
+    });
+    assert!(booked.refused == [1].into() && booked.waiting_max < 9500, "{booked:?}");
+}
+
+#[test]
+fn ever_new_senders_cannot_grow_a_backlog_without_bound() {
+    for (senders, messages, interval) in [(30, 1, 1), (1, 30, 1), (1, 200, 10)] {
+        let fresh = |second: u32| (0..senders).map(move |sender| (second * senders + sender, messages));
+        let booked = book(|second| fresh(second).filter(|_| second.is_multiple_of(interval)).collect());
+        assert!((600..1500).contains(&booked.waiting_max), "{senders} with {messages}: {}", booked.waiting_max);
+    }
 }

@@ -4,10 +4,12 @@
 //! pressure must skip all hops in between. For that, each message has the [`Source`] of its chain. The receiver's node
 //! publishes the sources that it finds in the backlog, and all owners refuse the commands that would begin such a chain.
 //!
-//! A producer may use a new sender or a new first receiver for each command, so its next source may be in no backlog yet.
-//! Many similar sources are therefore published as one *pattern*, which is as narrow as possible.
+//! At first, only the sources of the families that have caused the backlog are published. But a producer may use a new sender or
+//! a new first receiver for each command, so its next source may be in no backlog yet. If the backlog keeps growing, its [`Reach`]
+//! therefore widens, and many similar sources are published as one *pattern*, which is as narrow as possible.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -16,13 +18,16 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use berth_shared::key::{EntityKey, check_kind, hash_of};
 
 use super::envelope::{Envelope, kind_of};
+use super::widening::Reach;
 
-/// If a route needs more patterns than this, it is held back as a whole.
+/// Limit on the patterns of a route. If widening needs more, the route is held back as a whole.
 const PATTERNS_MAX: usize = 64;
-/// A family that feeds backlogs through more hubs than this is held back as a whole, and so is a hub with more families.
+/// A family that feeds backlogs through more hubs than this is held back as a whole. After widening, so is a hub with more families.
 const SIMILAR_MAX: usize = 8;
 /// A pattern with fewer messages in the backlogs is not their cause.
-const MESSAGES_MIN: usize = 4;
+pub(crate) const MESSAGES_MIN: usize = 4;
+/// Nor is a family whose messages the largest one outnumbers more than this many times.
+const OUTNUMBERED_MAX: usize = 4;
 /// Limit on the hashes that one node publishes.
 const HASHES_MAX: usize = 512;
 
@@ -52,6 +57,7 @@ struct Feeder {
     family: u32,
     /// True if the entry is the late receiver itself, so that every message to it feeds the backlog.
     is_direct: bool,
+    reach: Reach,
 }
 
 /// A set of sources with the same route.
@@ -76,6 +82,19 @@ impl Source {
             Self(route as u32, entry_of(to), hash_of(kind.as_bytes(), id.as_bytes()) as u32)
         })
     }
+
+    pub(crate) fn family(self) -> u32 {
+        self.2
+    }
+}
+
+/// The families that have caused these messages to one receiver, each with at least `messages_min` of them.
+pub(crate) fn main_families(sources: impl Iterator<Item = (Source, usize)>, messages_min: usize) -> BTreeSet<u32> {
+    let mut families = BTreeMap::<u32, usize>::new();
+    sources.for_each(|(source, messages)| *families.entry(source.family()).or_default() += messages);
+
+    let least = families.values().max().map_or(0, |most| most.div_ceil(OUTNUMBERED_MAX)).max(messages_min);
+    families.into_iter().filter(|(_, messages)| *messages >= least).map(|(family, _)| family).collect()
 }
 
 fn entry_of(receiver: &str) -> u32 {
@@ -88,8 +107,14 @@ impl Feeders {
         self.0.keys().map(String::as_str)
     }
 
-    pub(crate) fn add(&mut self, receiver: &EntityKey, Source(route, entry, family): Source, messages: usize) {
-        let feeder = Feeder { entry, family, is_direct: entry == entry_of(receiver.as_str()) };
+    pub(crate) fn add(
+        &mut self,
+        receiver: &EntityKey,
+        Source(route, entry, family): Source,
+        messages: usize,
+        reach: Reach,
+    ) {
+        let feeder = Feeder { entry, family, is_direct: entry == entry_of(receiver.as_str()), reach };
         self.route(receiver.kind(), route).add(feeder, messages);
     }
 
@@ -163,23 +188,26 @@ impl Route {
         };
         let families = counts(self.0.keys().filter(|feeder| !is_wide(feeder.family)).map(|feeder| feeder.entry));
 
-        let mut patterns = BTreeMap::<Pattern, usize>::new();
-        for (&Feeder { entry, family, is_direct }, messages) in &self.0 {
+        let mut patterns = BTreeMap::<Pattern, (Reach, usize)>::new();
+        for (&Feeder { entry, family, is_direct, reach }, messages) in &self.0 {
             let pattern = if is_wide(family) {
                 Pattern::Family(family)
-            } else if is_direct || families[&entry] > SIMILAR_MAX {
+            } else if reach == Reach::Similar && (is_direct || families[&entry] > SIMILAR_MAX) {
                 Pattern::Entry(entry)
             } else {
                 Pattern::Exact { entry, family }
             };
-            *patterns.entry(pattern).or_default() += *messages;
+            let (widest, sum) = patterns.entry(pattern).or_insert((reach, 0));
+            (*widest, *sum) = (reach.max(*widest), *sum + messages);
         }
 
-        if patterns.len() > patterns_max {
+        if patterns.values().filter(|(reach, _)| *reach == Reach::Similar).count() > patterns_max {
             return vec![Pattern::All];
         }
-        patterns.retain(|_, messages| *messages >= MESSAGES_MIN);
-        patterns.into_keys().collect()
+        let mut patterns: Vec<_> =
+            patterns.into_iter().filter(|(_, (_, messages))| *messages >= MESSAGES_MIN).collect();
+        patterns.sort_by_key(|(_, urgency)| Reverse(*urgency));
+        patterns.into_iter().take(patterns_max).map(|(pattern, _)| pattern).collect()
     }
 }
 
@@ -213,11 +241,11 @@ mod tests {
     }
 
     /// Lets `count` chains feed a late inbox, with their number in place of each `#`. Tells which sources are then held back.
-    fn fed(count: usize, from: &str, to: &str, inbox: &str) -> impl Fn(&str, &str) -> bool + use<> {
+    fn fed(reach: Reach, count: usize, from: &str, to: &str, inbox: &str) -> impl Fn(&str, &str) -> bool + use<> {
         let (mut of_shard, mut feeders) = (Feeders::default(), Feeders::default());
         for number in 0..count {
             let [from, to, inbox] = [from, to, inbox].map(|text| text.replace('#', &number.to_string()));
-            of_shard.add(&EntityKey::new("inbox", &inbox).unwrap(), source(&from, &to), MESSAGES_MIN);
+            of_shard.add(&EntityKey::new("inbox", &inbox).unwrap(), source(&from, &to), MESSAGES_MIN, reach);
         }
         feeders.merge(&of_shard);
 
@@ -226,15 +254,26 @@ mod tests {
     }
 
     #[test]
+    fn at_first_only_the_causes_are_held_back() {
+        for (to, other) in [("inbox/slow", "inbox/slow"), ("router/mail", "router/mail"), ("payment/#", "payment/new")]
+        {
+            let holds = fed(Reach::Causes, 1000, "order/#", to, "slow");
+            let is_held = |number: &usize| holds(&format!("order/{number}"), &to.replace('#', &number.to_string()));
+            assert_eq!((0..1000).filter(is_held).count(), PATTERNS_MAX, "{to}");
+            assert!(!holds("order/new", other), "{to}");
+        }
+    }
+
+    #[test]
     fn a_late_receiver_closes_for_all_senders() {
-        let holds = fed(SIMILAR_MAX + 1, "order/1", "inbox/#", "#");
+        let holds = fed(Reach::Similar, SIMILAR_MAX + 1, "order/1", "inbox/#", "#");
         assert!(holds("order/new", "inbox/0") && !holds("order/1", "inbox/quick"));
     }
 
     #[test]
     fn a_hub_closes_only_for_its_feeders() {
         for (families, is_closed) in [(SIMILAR_MAX, false), (SIMILAR_MAX + 1, true), (1000, true)] {
-            let holds = fed(families, "order/#", "router/mail", "slow");
+            let holds = fed(Reach::Similar, families, "order/#", "router/mail", "slow");
             assert!(holds("order/0", "router/mail") && !holds("order/0", "router/sms"));
             assert_eq!(holds("order/new", "router/mail"), is_closed);
         }
@@ -248,17 +287,19 @@ mod tests {
             (1000, "request/#", "org.list/big/#", "slow"),
             (1000, "campaign/big", "inbox/#", "#"),
         ] {
-            let holds = fed(count, from, to, inbox);
-            let [from, to] = [from, to].map(|key| key.replace('#', "new"));
-            assert!(holds(&from, &to), "{from}");
-            assert!(!holds(&from.replace("big", "small"), &to.replace("big", "small")), "{from}");
+            for reach in [Reach::Causes, Reach::Similar] {
+                let holds = fed(reach, count, from, to, inbox);
+                let [from, to] = [from, to].map(|key| key.replace('#', "new"));
+                assert!(holds(&from, &to), "{from}");
+                assert!(!holds(&from.replace("big", "small"), &to.replace("big", "small")), "{from}");
+            }
         }
     }
 
     #[test]
     fn many_unrelated_sources_stand_for_their_route() {
         for (count, is_closed) in [(PATTERNS_MAX, false), (PATTERNS_MAX + 1, true)] {
-            let holds = fed(count, "order/#", "payment/#", "slow");
+            let holds = fed(Reach::Similar, count, "order/#", "payment/#", "slow");
             assert!(holds("order/0", "payment/0") && !holds("refund/0", "payment/0"));
             assert_eq!(holds("order/new", "payment/new"), is_closed);
         }
@@ -270,7 +311,7 @@ mod tests {
         let mut feeders = Feeders::default();
         // A single message is no cause.
         for (kind, entry, messages) in [("a", 10, 4), ("a", 11, 4), ("a", 12, 1), ("b.c", 15, 4)] {
-            feeders.add(&EntityKey::new(kind, "1/2").unwrap(), Source(0x100, entry, 0x10), messages);
+            feeders.add(&EntityKey::new(kind, "1/2").unwrap(), Source(0x100, entry, 0x10), messages, Reach::Causes);
         }
         assert_eq!(feeders.to_string(), "a:12a:12b b.c:12f ");
         assert_eq!(BackPressure::read(["a <b>:1 b.c:later:ff"]).0, BTreeMap::from([(255, "b.c".to_owned())]));

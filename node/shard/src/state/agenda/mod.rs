@@ -23,8 +23,10 @@ mod sweep;
 mod tally;
 mod timer_mark;
 mod undeletion;
+pub(crate) mod widening;
 
 pub use back_pressure::{BackPressure, Feeders, Source};
+pub(crate) use back_pressure::{MESSAGES_MIN, main_families};
 pub use backlogs::Backlogs;
 pub(crate) use backlogs::{is_backlogged, read_backlogged};
 pub use call_index::{Backlog, CallChange, CallIndex};

@@ -6,9 +6,10 @@ use berth_node_storage::record::MessageNumber;
 use berth_shared::key::EntityKey;
 use berth_shared::seam::BootInstant;
 
-use super::back_pressure::{Feeders, Source};
+use super::back_pressure::{Feeders, Source, main_families};
 use super::drain::{Drain, MEASURED_MIN};
 use super::envelope::Envelope;
+use super::widening::{Reach, Widening};
 
 /// Messages that may wait for a shard that takes none, before clients and timers may send it no more.
 const MESSAGES_MAX: usize = 10_000;
@@ -29,8 +30,8 @@ pub struct Pending {
     /// Invariant: this and `bytes` are the sums of `pages`.
     messages: usize,
     bytes: usize,
-    /// The time of the last look at the arrivals.
-    now: Option<BootInstant>,
+    /// Set if the messages were late at the last look at the arrivals.
+    late: Option<Widening>,
     /// The pace since the other shard has begun to take messages, and when it last took a page. `None` while it takes none.
     flow: Option<(Drain, BootInstant)>,
 }
@@ -71,12 +72,12 @@ impl Pending {
 
     /// Adds a sample of the sources, if messages are sent faster than the other shard can even store them.
     pub(super) fn add_feeders(&self, feeders: &mut Feeders) {
-        let is_late =
-            self.flow.zip(self.now).is_some_and(|((drain, _), now)| drain.is_too_slow_for(self.messages, now));
-        if is_late && self.messages >= MESSAGES_MAX {
-            let sample = self.pages.iter().rev().take(SAMPLE_PAGES).filter_map(|page| page.first.as_ref());
-            sample.for_each(|(receiver, source)| feeders.add(receiver, *source, 1));
-        }
+        let Some(Widening { reach, .. }) = self.late else { return };
+        let sample = || self.pages.iter().rev().take(SAMPLE_PAGES).filter_map(|page| page.first.as_ref());
+        let causes = main_families(sample().map(|(_, source)| (*source, 1)), 1);
+
+        let held = sample().filter(|(_, source)| reach == Reach::Similar || causes.contains(&source.family()));
+        held.for_each(|(receiver, source)| feeders.add(receiver, *source, 1, reach));
     }
 
     pub(crate) fn counted(&self) -> MessageNumber {
@@ -114,7 +115,6 @@ impl Pending {
 
     /// Notes that all messages up to `last` have arrived.
     pub(crate) fn arrived(&mut self, last: MessageNumber, now: BootInstant) {
-        self.now = Some(now);
         self.flow = self.flow.filter(|(_, moved)| now.since(*moved) < MEASURED_MIN);
 
         self.counted = self.counted.max(last);
@@ -129,6 +129,13 @@ impl Pending {
         if let Some(page) = self.pages.front_mut() {
             page.since_micros = page.since_micros.max(last.time_micros());
         }
+
+        let is_too_slow = self.flow.is_some_and(|(drain, _)| drain.is_too_slow_for(self.messages, now));
+        if is_too_slow && self.messages >= MESSAGES_MAX {
+            self.late.get_or_insert_with(|| Widening::new(now)).observe(self.messages, now);
+        } else {
+            self.late = None;
+        }
     }
 }
 
@@ -137,6 +144,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::state::agenda::BackPressure;
 
     const ROW: &[u8] = br#"{"from":"a/1","version":1,"place":0,"to":"b/1","command":"go","body":{},"left":7}"#;
 
@@ -154,6 +162,24 @@ mod tests {
 
             pending.arrived(MessageNumber(0), BootInstant(0) + Duration::from_secs(20));
             assert!(pending.is_full(), "the other shard has stopped");
+        }
+    }
+
+    #[test]
+    fn a_late_stream_closes_for_others_only_while_it_grows() {
+        for (sent_per_second, is_closed) in [(0, false), (200, true)] {
+            let (mut pending, mut feeders) = (Pending::default(), Feeders::default());
+            for second in 0..20_u64 {
+                let sent = u128::from(20_000 + second * sent_per_second);
+                (pending.counted().0..=sent).for_each(|number| pending.count(MessageNumber(number), ROW));
+                pending.arrived(MessageNumber(u128::from(second * 100)), BootInstant(0) + Duration::from_secs(second));
+            }
+            pending.add_feeders(&mut feeders);
+
+            let pressure = BackPressure::read([feeders.to_string().as_str()]);
+            let Source(route, entry, family) = Source::of(&Envelope::read(ROW).unwrap());
+            let is_held = |family: u32| pressure.fed_by(Source(route, entry, family)).is_some();
+            assert_eq!((is_held(family), is_held(!family)), (true, is_closed));
         }
     }
 }
