@@ -26,7 +26,8 @@ class Size:
     documents: Setup  # the nodes are the limit for large reads
     rust: Setup
     typescript: Setup
-    rust_nodes: tuple[int, ...]
+    scaling_nodes: tuple[int, ...]  # the sizes through which a cluster grows
+    absence_nodes: int  # the size at which one node is away
     curve: tuple[float, ...]  # offered loads, in multiples of the capacity
     runs: int  # of each scaling scenario
     time_factor: float  # for warm-ups and measurements
@@ -37,8 +38,9 @@ FULL = Size(
     slow_gateway=Setup(node_cores=0.4, gateway_cores=0.25),
     documents=Setup(node_cores=0.12, gateway_cores=0.8, node_settings={"BERTH_SCRIPTS__EXAMPLES": "document"}),
     rust=Setup(node_cores=0.08, gateway_cores=0.7),
-    typescript=Setup(node_cores=0.2, gateway_cores=0.5, steps=30_000),
-    rust_nodes=(3, 6, 9),
+    typescript=Setup(node_cores=0.15, gateway_cores=0.4, steps=60_000),
+    scaling_nodes=(3, 4, 6, 9),
+    absence_nodes=6,
     curve=(0.5, 1, 1.5, 2, 3),
     runs=3,
     time_factor=1,
@@ -50,7 +52,9 @@ SMALL = replace(
     slow_gateway=Setup(node_cores=0.4, gateway_cores=0.15),
     documents=replace(FULL.documents, node_cores=0.2),
     rust=Setup(node_cores=0.2, gateway_cores=0.7),
-    rust_nodes=(3, 4),
+    typescript=Setup(node_cores=0.2, gateway_cores=0.5, steps=30_000),
+    scaling_nodes=(3, 4),
+    absence_nodes=4,
     curve=(0.5, 2),
     runs=1,
     time_factor=0.3,
