@@ -540,6 +540,10 @@ fn not_allowed(resource: &Resource<'_>) -> Problem {
         },
         // The last segment of a child's id may have been meant as a command.
         Resource::Entity(key) if key.has_parent() => problem.with_hint(&path::slash_hint(key.kind())),
+        // The id, or the slash after it, may be missing.
+        Resource::Entity(key) => {
+            problem.with_hint(&format!("the path of a command is /v1/entities/{}/ID/COMMAND", key.kind()))
+        }
         _ => problem,
     }
 }

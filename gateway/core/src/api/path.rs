@@ -58,6 +58,8 @@ pub(crate) enum Replicas<'a> {
 /// Last path segment of an entity's history, where POST makes a token for it. No command has this name.
 pub(crate) const EVENTS: &str = "events";
 
+const ENTITY_FORM: &str = "/v1/entities/KIND/ID, optionally followed by /COMMAND or /events";
+const REPLICA_FORM: &str = "/v1/replicas/KIND/ID";
 const SLASH_HINT: &str = "if the id contains a slash, write it as %2F";
 const CONSOLE_ELSEWHERE: &str = "the console is on the gateway's admin port, which is 8090 by default";
 
@@ -102,10 +104,9 @@ impl<'a> Resource<'a> {
         let kind = parse_kind(kind)?;
         let (id, command) = split_id(&kind, rest);
         if command.is_some_and(|command| command.is_empty() || command.contains('/')) {
-            let detail = "the path must be /v1/entities/KIND/ID, optionally followed by /COMMAND or /events";
-            return Err(Problem::new(Code::NotFound, detail).with_hint(&slash_hint(&kind)));
+            return Err(Problem::new(Code::NotFound, explain_slashes(ENTITY_FORM, &kind, rest)));
         }
-        let key = entity_key(&kind, &decode(id)?)?;
+        let key = parse_key(ENTITY_FORM, &kind, id)?;
         match command {
             None => Ok(Self::Entity(key)),
             Some(command) => Ok(Self::Command(key, decode(command)?)),
@@ -141,10 +142,9 @@ impl<'a> Replicas<'a> {
         let Some((kind, rest)) = rest.split_once('/') else { return Ok(Self::Kind(parse_kind(rest)?)) };
         let kind = parse_kind(kind)?;
         let (id, None) = split_id(&kind, rest) else {
-            let detail = "the path must be /v1/replicas/KIND/ID";
-            return Err(Problem::new(Code::NotFound, detail).with_hint(&slash_hint(&kind)));
+            return Err(Problem::new(Code::NotFound, explain_slashes(REPLICA_FORM, &kind, rest)));
         };
-        Ok(Self::Entity(entity_key(&kind, &decode(id)?)?))
+        Ok(Self::Entity(parse_key(REPLICA_FORM, &kind, id)?))
     }
 
     pub(crate) fn allow(&self) -> &'static str {
@@ -167,6 +167,22 @@ fn split_id<'a>(kind: &str, path: &'a str) -> (&'a str, Option<&'a str>) {
     }
 }
 
+/// An empty id is a mistake in the path, which should have the given `form`.
+fn parse_key(form: &str, kind: &str, id: &str) -> Result<EntityKey, Problem> {
+    match id {
+        "" => Err(Problem::invalid(explain_slashes(form, kind, id))),
+        id => entity_key(kind, &decode(id)?),
+    }
+}
+
+/// Says why a path does not have the given `form`. `rest` follows the slash after the kind.
+fn explain_slashes(form: &str, kind: &str, rest: &str) -> String {
+    let has_gap = rest.split('/').any(str::is_empty);
+    let cause = if has_gap { "has a slash too many, or lacks a part" } else { "has too many parts" };
+    let explained = format!("the path {cause}; it must be {form}");
+    if has_gap && segments_of(kind) == 1 { explained } else { format!("{explained}; {}", slash_hint(kind)) }
+}
+
 /// Explains the slashes in the ids of `kind`, to somebody whose path may have too many or too few.
 pub(super) fn slash_hint(kind: &str) -> Cow<'static, str> {
     match segments_of(kind) {
@@ -186,6 +202,10 @@ pub(super) fn of_entity(key: &EntityKey) -> String {
 }
 
 fn parse_kind(segment: &str) -> Result<Cow<'_, str>, Problem> {
+    if segment.is_empty() {
+        let detail = "the path has a slash too many, or lacks the kind; GET /v1/kinds lists the kinds";
+        return Err(Problem::new(Code::UnknownKind, detail));
+    }
     let kind = decode(segment)?;
     check_kind(&kind)?;
     Ok(kind)
@@ -269,6 +289,29 @@ mod tests {
                 assert!(detail.contains("segment") && detail.ends_with("ORG/ISSUE"), "{id}: {detail}");
             }
         }
+    }
+
+    #[test]
+    fn a_misplaced_slash_is_blamed_on_the_path() {
+        for path in [
+            "/v1/entities/cart/",
+            "/v1/entities/cart//add-item",
+            "/v1/entities/cart//alice/add-item",
+            "/v1/entities/cart/alice//add-item",
+            "/v1/entities/cart/alice/",
+            "/v1/entities//cart/alice",
+            "/v1/entities/org.issue/",
+            "/v1/replicas/cart/",
+            "/v1/totals/",
+        ] {
+            let detail = Resource::parse(path).unwrap_err().into_content().detail;
+            assert!(
+                detail.starts_with("the path has a slash too many") && !detail.contains("bytes"),
+                "{path}: {detail}"
+            );
+        }
+        let without_id = crate::api::not_allowed(&Resource::parse("/v1/entities/cart/add-item").unwrap());
+        assert!(without_id.into_content().detail.ends_with("/v1/entities/cart/ID/COMMAND"));
     }
 
     #[test]
