@@ -10,6 +10,7 @@ use crate::{Context, Decision, Entity, rejection_codes};
 #[derive(Clone, Copy, Debug)]
 pub struct Account;
 
+/// A balance that can be opened, paid into, withdrawn from, and closed when it is 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct State {

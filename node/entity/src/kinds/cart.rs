@@ -12,6 +12,7 @@ use crate::{Context, Decision, Entity, rejection_codes};
 #[derive(Clone, Copy, Debug)]
 pub struct Cart;
 
+/// A shopping cart, which can be changed until it is checked out.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct State {

@@ -8,6 +8,7 @@ use crate::{Context, Decision, Entity, rejection_codes};
 #[derive(Clone, Copy, Debug)]
 pub struct Counter;
 
+/// An integer that commands add to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct State {
     /// Any 64-bit signed integer. Clients whose numbers are doubles are exact up to 2^53.

@@ -11,6 +11,7 @@ const SUM: &str = "value";
 #[derive(Clone, Copy, Debug)]
 pub struct CrdtCounter;
 
+/// An integer that all regions add to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct View {
     /// The sum of all additions that this region knows. If concurrent ones take it beyond 64 bits, the nearest limit is shown.

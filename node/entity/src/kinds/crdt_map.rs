@@ -13,6 +13,7 @@ use crate::{Change, Context, Fields, Replicated, Retention};
 #[derive(Clone, Copy, Debug)]
 pub struct CrdtMap;
 
+/// A map that all regions write.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct View {
     /// The latest value of each key, by the clocks of the regions that wrote it.

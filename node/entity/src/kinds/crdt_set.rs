@@ -10,6 +10,7 @@ use crate::{Change, Context, Fields, Replicated, Retention};
 #[derive(Clone, Copy, Debug)]
 pub struct CrdtSet;
 
+/// A set that all regions add to and remove from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct View {
     /// In ascending order of their UTF-8 bytes.

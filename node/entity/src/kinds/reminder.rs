@@ -11,6 +11,7 @@ use crate::{Context, Decision, Due, Entity, Timestamp};
 #[derive(Clone, Copy, Debug)]
 pub struct Reminder;
 
+/// A timer that rings once, at the time to which it is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct State {

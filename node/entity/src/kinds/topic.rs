@@ -19,6 +19,7 @@ const PAGE: usize = 500;
 #[derive(Clone, Copy, Debug)]
 pub struct Topic;
 
+/// Passes on what is published to the entities that have subscribed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct State {

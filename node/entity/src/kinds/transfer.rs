@@ -19,6 +19,7 @@ const STILL_OWED: &str = "amount-still-owed";
 #[derive(Clone, Copy, Debug)]
 pub struct Transfer;
 
+/// Moves money from one account to another, or leaves both as they were.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct State {

@@ -10,13 +10,10 @@ use utoipa::openapi::{ComponentsBuilder, InfoBuilder, LicenseBuilder, OpenApiBui
 use super::{collection, generators, kind, operation, parameter, response, schema};
 
 const TITLE: &str = "Berth";
-const DESCRIPTION: &str = "Event-sourced entities, each addressed by kind and id. A command runs on the node that owns the \
-entity, and succeeds once a majority of the replicas have stored its events. The response carries the entity's version, in \
-the `ETag` and in the body. A problem document says in `retry` whether to send the request again, and in `outcome` \
-whether a command may have been applied. After a lost connection or an error without these, the outcome is unknown: retry with the same `Idempotency-Key`, which the response contains if you sent none. If rate limits are configured, `RateLimit` and \
-`RateLimit-Policy` show the remaining quota. Web pages from configured origins may call the API (CORS) and read all headers \
-described here. Responses over 1 KiB may be compressed, which does not change the `ETag`. Live histories are never \
-compressed. For Postman, import `/openapi.json?for=postman`, which leaves out the optional parameters.";
+const DESCRIPTION: &str = "Each entity, such as `cart/alice`, has a kind and an id. Send it a command to change it, and read its \
+state or its history. A command succeeds once its events are on a majority of disks.\n\n\
+To retry a command safely, choose an `Idempotency-Key` before the first attempt. If the connection is lost, or an error has \
+`\"retry\": true`, send the same request with the same key. It takes effect only once.";
 /// Name of the security scheme.
 const BEARER: &str = "bearer";
 
@@ -46,7 +43,7 @@ pub(super) fn compose(kinds: &[u8]) -> serde_json::Result<Bytes> {
         paths = kind.add_paths(paths);
         kind.add_schemas(&mut schemas);
         let place = if kind.is_system() { tags.len() } else { place };
-        tags.insert(place, tag(&kind.kind, &format!("Entities of the kind {}.", kind.kind)));
+        tags.insert(place, TagBuilder::new().name(&kind.kind).description(kind.about()).build());
     }
     let document = OpenApiBuilder::new()
         .info(

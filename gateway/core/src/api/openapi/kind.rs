@@ -40,6 +40,11 @@ impl Description {
         self.kind.starts_with("berth-")
     }
 
+    /// The first paragraph of the description of its state, which describes the kind in MCP too.
+    pub(super) fn about(&self) -> Option<&str> {
+        self.state.get("description")?.as_str()?.trim().split("\n\n").next()
+    }
+
     pub(super) fn entity_path(&self) -> String {
         format!("/v1/entities/{}/{}", self.kind, parameter::id_template(&self.kind))
     }

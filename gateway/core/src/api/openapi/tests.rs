@@ -53,6 +53,25 @@ fn every_reference_leads_somewhere() {
 }
 
 #[test]
+fn kinds_and_commands_have_their_own_descriptions() {
+    let mut kinds = lamp();
+    assert_eq!(document(&kinds)["tags"][0], json!({ "name": "lamp" }));
+    kinds[0]["state"]["description"] = json!("A light.\n\nIts id names the room.");
+    assert_eq!(document(&kinds)["tags"][0]["description"], "A light.");
+
+    for (description, summary) in [
+        (json!("Dims it."), "Dims it"),
+        (json!("Dims it `to` a level,\ne.g. 0.5. It must be on."), "Dims it to a level, e.g. 0.5"),
+        (json!("Dims it\n\nIt must be on."), "Dims it"),
+        (json!(" "), "Runs the command dim"),
+        (Value::Null, "Runs the command dim"),
+    ] {
+        kinds[0]["commands"]["dim"]["description"] = description;
+        assert_eq!(document(&kinds)["paths"]["/v1/entities/lamp/{id}/dim"]["post"]["summary"], summary);
+    }
+}
+
+#[test]
 fn a_kind_has_an_operation_for_each_command() {
     let document = document(&lamp());
     let toggle = &document["paths"]["/v1/entities/lamp/{id}/toggle"]["post"];

@@ -35,9 +35,19 @@ pub(in super::super) fn of_kind(
     parameter::with_id(operation(Ref::from_schema_name(arguments).into(), needs_body, outcome), kind)
         .tag(kind)
         .operation_id(Some(format!("{kind}.{command}")))
-        .summary(Some(format!("{command}: a command of {kind}")))
+        .summary(Some(description.and_then(summary).unwrap_or_else(|| format!("Runs the command {command}"))))
         .description(description)
         .build()
+}
+
+/// The first sentence of a description, as one line of plain text. `None` if it has no words.
+fn summary(description: &str) -> Option<String> {
+    let paragraph = description.trim().split("\n\n").next()?.replace('`', "");
+    let line = paragraph.split_whitespace().collect::<Vec<_>>().join(" ");
+    // An abbreviation is rarely followed by a capital.
+    let end = line.match_indices(". ").find(|(at, _)| line[at + 2..].starts_with(char::is_uppercase));
+    let sentence = end.map_or(line.trim_end_matches('.'), |(at, _)| &line[..at]);
+    (!sentence.is_empty()).then(|| sentence.to_owned())
 }
 
 /// The operation without its name and path parameters.

@@ -21,7 +21,7 @@ pub(in super::super) fn of_kind(kind: &str) -> Operation {
     parameter::with_id(operation(), kind)
         .tag(kind)
         .operation_id(Some(format!("deleteEntity.{kind}")))
-        .summary(Some(format!("Deletes an entity of the kind {kind}")))
+        .summary(Some("Deletes an entity"))
         .build()
 }
 

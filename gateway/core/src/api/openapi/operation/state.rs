@@ -22,7 +22,7 @@ pub(in super::super) fn of_kind(kind: &str, entity: &str) -> Operation {
     parameter::with_id(operation(entity), kind)
         .tag(kind)
         .operation_id(Some(format!("getEntity.{kind}")))
-        .summary(Some(format!("The state of an entity of the kind {kind}")))
+        .summary(Some("The state of an entity"))
         .build()
 }
 
