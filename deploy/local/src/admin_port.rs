@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use berth_shared::net::outgoing::{self, Client, Proxies};
 use berth_shared::net::tls::Trust;
+use berth_shared::problem::Outcome;
 use berth_shared::process::config::Environment;
 use berth_shared::process::text;
 use berth_shared::process::watched::read_once;
@@ -22,7 +23,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 /// Deadline for connecting and all requests together. The admin port itself waits a while for nodes that do not answer.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// Bounds the body of a response. The largest cluster, with 16,384 shards, needs a few MiB.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 /// The only path that is asked of the public port.
@@ -160,7 +161,7 @@ pub(crate) enum Error {
     /// A refusal that is usual for a proxy, and that says nothing about the port behind it.
     #[error("{address} answers {path} with {status}, probably from a proxy")]
     Blocked { address: Address, path: String, status: StatusCode },
-    /// The answer to a request that changes something is late, lost or unreadable.
+    /// The answer to a request that changes something is late, lost or unreadable, or leaves the outcome open.
     #[error("{0}. The request may have taken effect, so check that before you repeat it")]
     InDoubt(Box<Self>),
     /// The admin port answered with a problem document; this is its detail.
@@ -169,7 +170,10 @@ pub(crate) enum Error {
     /// The problem of a deployment that was refused.
     #[error("{0}")]
     Mistake(Mistake),
-    /// A problem with the status 503.
+    /// A problem whose member `outcome` is `unknown`.
+    #[error("{0}")]
+    Unconfirmed(String),
+    /// Any other problem with the status 503.
     #[error("{0}")]
     Unavailable(String),
     #[error(
@@ -228,6 +232,7 @@ struct Problem {
     #[serde(rename = "type")]
     type_uri: String,
     detail: String,
+    outcome: Option<String>,
     reason: Option<String>,
     file: Option<String>,
     line: Option<u32>,
@@ -326,7 +331,10 @@ impl<'a> Asking<'a> {
 
     /// Says so if a change may have taken effect despite the error.
     fn explain(&self, error: Error) -> Error {
-        let is_open = matches!(error, Error::Late { .. } | Error::Interrupted { .. } | Error::Garbled { .. });
+        let is_open = matches!(
+            error,
+            Error::Late { .. } | Error::Interrupted { .. } | Error::Garbled { .. } | Error::Unconfirmed(_)
+        );
         if is_open && self.is_changing { Error::InDoubt(Box::new(error)) } else { error }
     }
 
@@ -384,6 +392,7 @@ impl<'a> Asking<'a> {
         let names_one =
             ["/v1/recovery/", "/v1/penalties/", "/v1/local/nodes/"].iter().any(|start| path.starts_with(start));
         Err(match status {
+            _ if problem.outcome.as_deref() == Some(Outcome::Unknown.as_str()) => Error::Unconfirmed(problem.detail),
             StatusCode::SERVICE_UNAVAILABLE => Error::Unavailable(problem.detail),
             _ if problem.reason.as_deref() == Some("invalid-deployment") => Error::Mistake(problem.into_mistake()),
             StatusCode::NOT_FOUND if !names_one => refused(),

@@ -59,7 +59,7 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) async fn run(Arguments { entity, confirm, json, address, access }: &Arguments) -> anyhow::Result<ExitCode> {
-    let (seams, mut has_begun) = (Seams::system(), false);
+    let (seams, mut reached) = (Seams::system(), Stage::Deleted);
     let port = Port { address, access, seams: &seams };
     let asked = async {
         let (mut ask, mut bar) = (Ask { entity: entity.clone(), ..Ask::default() }, Bar::new(&seams));
@@ -68,22 +68,23 @@ pub(crate) async fn run(Arguments { entity, confirm, json, address, access }: &A
 
         if *confirm {
             view = port.post(&Ask { confirm: true, ..ask.clone() }).await?;
-            has_begun = true;
+            reached = view.stage;
             while view.stage == Stage::Undeleting {
                 bar.wait(Work::Undeletion);
                 seams.spawner.sleep(PAUSE).await;
                 view = port.post(&ask).await?;
+                reached = view.stage;
             }
         }
         with_descendants(&port, &mut bar, ask, view).await
     };
     let answer = Box::pin(asked).await;
-    let view = match answer {
-        Err(error) if has_begun => {
-            return Err(error)
-                .context("the undeletion had begun, and does not depend on this command, but its end is not known");
+    let view = match reached {
+        Stage::Deleted => answer?,
+        Stage::Undeleting => answer.context("the undeletion has begun, and goes on without this command")?,
+        Stage::Undeleted => {
+            answer.with_context(|| format!("{entity} is back, but its descendants cannot be listed"))?
         }
-        view => view?,
     };
 
     if *confirm && view.stage != Stage::Undeleted {
@@ -140,16 +141,24 @@ struct Port<'a> {
 }
 
 impl Port<'_> {
-    /// Repeats a request while the entity's shard has no owner.
+    /// Repeats a request while the entity's shard has no owner. If one attempt was unconfirmed, so is the whole request.
     async fn post(&self, ask: &Ask) -> Result<UndeletionView, Error> {
         // Texts and numbers always encode.
         let (body, mut attempts) = (serde_json::to_vec(ask).unwrap_or_default(), 1);
+        let mut doubt = None;
         loop {
             let post = async |port: &mut Asking<'_>| port.propose(PATH, body.clone(), ask.confirm).await;
             match ask_within(ANSWER_MAX, self.seams, self.address, self.access, HINT, post).await {
-                Err(Error::Unavailable(_)) if attempts < ATTEMPTS_MAX => attempts += 1,
+                Err(Error::Unavailable(_)) if attempts < ATTEMPTS_MAX => {}
+                Err(Error::InDoubt(cause)) if attempts < ATTEMPTS_MAX && matches!(*cause, Error::Unconfirmed(_)) => {
+                    doubt = Some(cause);
+                }
+                Err(error @ (Error::Unavailable(_) | Error::Silent { .. })) => {
+                    return Err(doubt.map_or(error, Error::InDoubt));
+                }
                 result => return result,
             }
+            attempts += 1;
             self.seams.spawner.sleep(PAUSE).await;
         }
     }

@@ -63,7 +63,7 @@ impl Owner<'_> {
             self.seams.spawner.sleep(PAUSE).await;
         }
         let detail = "the owner of the entity's shard has not answered in time, or is busy; repeat the request";
-        Err(Problem::new(Code::Unavailable, detail))
+        Err(if ask.confirm { Problem::unconfirmed(detail) } else { Problem::new(Code::Unavailable, detail) })
     }
 
     /// `None` if another attempt may succeed.

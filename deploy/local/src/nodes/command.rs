@@ -151,12 +151,13 @@ impl Port<'_> {
 
     /// Waits until the node that has `changed` is ready or has left, and returns a line that says so.
     async fn outcome(&self, changed: &LocalNode) -> anyhow::Result<String> {
-        let judged = self.poll(async || judge(changed, &self.list().await?));
         let (name, minutes) = (&changed.name, MOVES_SILENCE_MAX.as_secs() / 60);
+        let unfollowed = || format!("{name} goes on without this command, and `berth node` shows when it has finished");
+        let judged = self.poll(async || judge(changed, &self.list().await.with_context(unfollowed)?));
         tokio::select! {
             biased;
             judged = judged => judged,
-            () = self.until_stalled(changed) => bail!("{name} has made no progress for {minutes} minutes; see `berth status`"),
+            () = self.until_stalled(changed) => bail!("{name} has made no progress for {minutes} minutes, and keeps trying; see `berth status`"),
         }
     }
 

@@ -208,9 +208,6 @@ impl Cluster {
             Err(Error::InDoubt(error)) => {
                 bail!("{error}. The deployment may have taken effect, and it is safe to repeat {again}")
             }
-            Err(Error::Unavailable(detail)) if detail.contains("may still take effect") && !options.dry_run => {
-                bail!("{detail}. See `berth status`; it is safe to repeat {again}")
-            }
             view => view.map_err(|error| self.explain(error))?,
         };
         if !options.dry_run {

@@ -2,6 +2,7 @@
 #![expect(clippy::disallowed_methods, reason = "the tests save real files, and their proxy has a real socket")]
 
 use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use berth_shared::seam::Seams;
 use berth_testkit::http::Connection;
@@ -19,10 +20,17 @@ const TIMEOUT: &str = "HTTP/1.1 504 Gateway Timeout\r\ncontent-length: 2\r\nconn
 const FOREIGN_PROBLEM: &str =
     "HTTP/1.1 502 Bad Gateway\r\nconnection: close\r\n\r\n{\"type\":\"about:blank\",\"detail\":\"upstream failed\"}";
 const TOO_MANY: &str = "HTTP/1.1 429 Too Many Requests\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+const UNCONFIRMED: &str = "HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\n\r\n\
+    {\"type\":\"urn:berth:problem:unavailable\",\"detail\":\"the owner gives no answer\",\"outcome\":\"unknown\"}";
 const CUT_OFF: &str = "HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n{";
 
-/// Starts a proxy that forwards every request, but sends `instead` as the answer to those for which `is_lost` holds.
-async fn lossy_proxy(upstream: &str, is_lost: fn(&str) -> bool, instead: &'static str) -> String {
+/// Starts a proxy that forwards every request, but sends `instead` as the answer to those for whose method and body
+/// `is_lost` holds.
+async fn lossy_proxy(
+    upstream: &str,
+    is_lost: impl Fn(&str, &str) -> bool + Send + 'static,
+    instead: &'static str,
+) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (url, upstream) = (format!("http://{}", listener.local_addr().unwrap()), upstream.to_owned());
     tokio::spawn(async move {
@@ -34,7 +42,8 @@ async fn lossy_proxy(upstream: &str, is_lost: fn(&str) -> bool, instead: &'stati
             let (status, text) = (answer.status, answer.text());
             let passed =
                 format!("HTTP/1.1 {status} \r\ncontent-length: {}\r\nconnection: close\r\n\r\n{text}", text.len());
-            client.write_all(if is_lost(&method) { instead } else { &passed }.as_bytes()).await.unwrap();
+            let sent = if is_lost(&method, &body) { instead } else { &passed };
+            client.write_all(sent.as_bytes()).await.unwrap();
         }
     });
     url
@@ -64,8 +73,10 @@ async fn a_change_whose_answer_is_lost_may_have_taken_effect() {
     save(1).unwrap();
     printed(&["deploy", kinds, "--url", admin]).await;
 
-    for (round, instead) in [BAD_GATEWAY, UNAVAILABLE, TIMEOUT, FOREIGN_PROBLEM, CUT_OFF, ""].into_iter().enumerate() {
-        let proxy = lossy_proxy(admin, |method| method != "GET", instead).await;
+    for (round, instead) in
+        [BAD_GATEWAY, UNAVAILABLE, TIMEOUT, FOREIGN_PROBLEM, UNCONFIRMED, CUT_OFF, ""].into_iter().enumerate()
+    {
+        let proxy = lossy_proxy(admin, |method, _| method != "GET", instead).await;
         let refusal = async |words: &[&str]| refused(&[words, &["--url", &proxy]].concat()).await.1;
         let good = 2 * round + 1;
         save(round + 2).unwrap();
@@ -83,7 +94,7 @@ async fn a_change_whose_answer_is_lost_may_have_taken_effect() {
         assert!(list.contains(&format!("(serving; the files of {good})")), "{list}");
     }
 
-    let proxy = lossy_proxy(admin, |method| method != "GET", BAD_GATEWAY).await;
+    let proxy = lossy_proxy(admin, |method, _| method != "GET", BAD_GATEWAY).await;
     for preview in [&["split", "--to", "4"][..], &["undelete", "counter/a"]] {
         let (_, message) = refused(&[preview, &["--url", &proxy]].concat()).await;
         assert!(message.contains("502 Bad Gateway") && !message.contains("effect"), "{message}");
@@ -95,9 +106,32 @@ async fn a_change_whose_answer_is_lost_may_have_taken_effect() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_that_fails_later_says_what_it_has_done() {
+    let local = Local::start(&["--ephemeral", "--nodes", "1"]).await;
+    let admin = &local.greeting.admin;
+    for (id, lost, instead, told) in [
+        ("a", r#""confirm":true"#, UNCONFIRMED, "may have taken effect"),
+        ("b", r#""after":""#, BAD_GATEWAY, "counter/b is back, but"),
+    ] {
+        let counter = local.client().entity("counter", id);
+        counter.execute("add", serde_json::json!({ "by": 1 })).await.unwrap();
+        counter.delete().await.unwrap();
+        let proxy = lossy_proxy(admin, move |_, body| body.contains(lost), instead).await;
+        assert_refused(&["undelete", &format!("counter/{id}"), "--confirm", "--url", &proxy], &[told]).await;
+    }
+    assert_refused(&["undelete", "counter/b", "--confirm", "--url", admin], &["back already"]).await;
+
+    let has_added = AtomicBool::new(false);
+    let after_the_change = move |method: &str, _: &str| has_added.fetch_or(method == "POST", Ordering::Relaxed);
+    let proxy = lossy_proxy(admin, after_the_change, BAD_GATEWAY).await;
+    assert_refused(&["node", "add", "--url", &proxy], &["node-2 goes on without this command", "502 Bad"]).await;
+    local.kill();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_that_fails_at_a_proxy_does_not_blame_the_port() {
     for (instead, status) in [(BAD_GATEWAY, "502 Bad Gateway"), (TOO_MANY, "429 Too Many Requests")] {
-        let proxy = lossy_proxy(&Local::shared().await.greeting.admin, |_| true, instead).await;
+        let proxy = lossy_proxy(&Local::shared().await.greeting.admin, |_, _| true, instead).await;
         for command in ["status", "logs", "deployments", "node", "types"] {
             let (code, message) = refused(&[command, "--url", &proxy]).await;
             assert_eq!(code, Some(1), "{message}");

@@ -58,6 +58,7 @@ pub(super) async fn deploy(
         Err(Halt::Trying(progress)) => (StatusCode::ACCEPTED, json(&json!({ "trial": progress }))).into_response(),
         Err(Halt::Refused(Refusal::Mistake(mistake))) => refuse(&admin, &mistake, &parts.uri),
         Err(Halt::Refused(refusal)) => return Err(Problem::from(refusal).into()),
+        Err(Halt::Unconfirmed(why)) => return Err(Problem::unconfirmed(why).into()),
     })
 }
 

@@ -7,7 +7,7 @@ use berth_shared::problem::Code;
 use berth_shared::views::deployment_view::{Answer, Ask, DeploymentView, Refusal};
 use berth_shared::views::release_view::{KeptList, Proposal};
 
-use super::{Deployments, STEP_TIME};
+use super::{Deployments, Halt, STEP_TIME};
 use crate::nodes::Nodes;
 use crate::operations::problem::Problem;
 
@@ -36,7 +36,11 @@ impl Deployments {
         principal: &str,
     ) -> Result<DeploymentView, Problem> {
         let modules = self.modules(number).await?;
-        Ok(self.deploy(Proposal { modules, ..proposal }, principal).await?)
+        self.deploy_in_rounds(Proposal { modules, ..proposal }, principal, None).await.map_err(|halt| match halt {
+            Halt::Refused(refusal) => refusal.into(),
+            Halt::Unconfirmed(why) => Problem::unconfirmed(why),
+            Halt::Trying(_) => unreachable!("without a progress, a trial has one round"),
+        })
     }
 
     async fn ask_newest(&self, ask: Ask) -> Result<Answer, Refusal> {

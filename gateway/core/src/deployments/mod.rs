@@ -50,6 +50,8 @@ pub(crate) struct Deployments {
 /// The reason why a request has deployed nothing.
 pub(crate) enum Halt {
     Refused(Refusal),
+    /// The proposal was sent to the owner of shard 0, and may still take effect. The text says why the last attempt has failed.
+    Unconfirmed(String),
     /// The trial has entities left. The caller may repeat the request with this progress.
     Trying(Progress),
 }
@@ -89,6 +91,7 @@ impl Deployments {
     pub(crate) async fn deploy(&self, proposal: Proposal, principal: &str) -> Result<DeploymentView, Refusal> {
         self.deploy_in_rounds(proposal, principal, None).await.map_err(|halt| match halt {
             Halt::Refused(refusal) => refusal,
+            Halt::Unconfirmed(why) => Refusal::Unavailable(why),
             Halt::Trying(_) => unreachable!("without a progress, a trial has one round"),
         })
     }
@@ -101,7 +104,8 @@ impl Deployments {
         progress: Option<Progress>,
     ) -> Result<DeploymentView, Halt> {
         let is_dry_run = proposal.dry_run;
-        let accepted = self.submit(proposal, principal, progress).await;
+        let mut is_in_doubt = false;
+        let accepted = self.submit(proposal, principal, progress, &mut is_in_doubt).await;
         if is_dry_run {
             let (_, changes) = accepted?;
             return Ok(DeploymentView { changes, ..self.view_of(&self.survey(false).await) });
@@ -111,18 +115,23 @@ impl Deployments {
             Err(Halt::Refused(Refusal::Mistake(mistake))) => self.set_refusal(Some(mistake.clone())),
             Err(_) => {}
         }
-        let (id, changes) = accepted?;
+        let (id, changes) = match accepted {
+            Err(Halt::Refused(Refusal::Unavailable(why))) if is_in_doubt => return Err(Halt::Unconfirmed(why)),
+            accepted => accepted?,
+        };
         let view = self.spread(id).await;
         self.forward.note_deployment();
         Ok(DeploymentView { changes, ..view })
     }
 
-    /// Repeats the proposal until it is decided. That is safe, because the same modules get the same number again.
+    /// Repeats the proposal until it is decided. That is safe, because the same modules get the same number again. Sets
+    /// `is_in_doubt` if an attempt has reached the owner, and has ended without a decision.
     async fn submit(
         &self,
         proposal: Proposal,
         principal: &str,
         progress: Option<Progress>,
+        is_in_doubt: &mut bool,
     ) -> Result<(DeploymentId, Vec<Change>), Halt> {
         check_size(&proposal).map_err(|message| Refusal::Mistake(Mistake::new(message)))?;
         let principal = Some(principal.to_owned()).filter(|name| !name.is_empty());
@@ -135,7 +144,7 @@ impl Deployments {
             survey.check_nodes()?;
             submission.after = survey.reports.iter().map(|(_, report)| report.id).max().unwrap_or_default();
             submission.stored = survey.stored();
-            match self.attempt(&submission, &survey).await {
+            match self.attempt(&submission, &survey, is_in_doubt).await {
                 Ok(Decision::Taken { id, changes }) => return Ok((id, changes)),
                 Ok(Decision::NeedsUses(commands)) => {
                     submission.uses.extend(self.count(commands.clone(), Ask::Uses(commands), &survey).await);
@@ -158,7 +167,12 @@ impl Deployments {
         }
     }
 
-    async fn attempt(&self, submission: &Submission, survey: &Survey) -> Result<Decision, Refusal> {
+    async fn attempt(
+        &self,
+        submission: &Submission,
+        survey: &Survey,
+        is_in_doubt: &mut bool,
+    ) -> Result<Decision, Refusal> {
         let unavailable = |why: &str| Refusal::Unavailable(why.to_owned());
         if survey.reports.iter().any(|(_, report)| report.committed < ClusterVersion::SCRIPTS) {
             return Err(unavailable("deployments need cluster version 16; `berth status` shows what that waits for"));
@@ -178,11 +192,13 @@ impl Deployments {
                 Ask::Deploy { upload: Upload { modules: proposal.modules, remove: proposal.remove }, after, stored }
             }
         };
-        match self.ask(&owner.address, ask, STEP_TIME).await {
+        let decision = match self.ask(&owner.address, ask, STEP_TIME).await {
             Some(Answer::Decided(result)) => result,
             Some(Answer::Deployed(result)) => result.map(|id| Decision::Taken { id, changes: Vec::new() }),
             _ => Err(unavailable("the owner of shard 0 did not answer; the deployment may still take effect")),
-        }
+        };
+        *is_in_doubt |= matches!(decision, Err(Refusal::Unavailable(_)));
+        decision
     }
 
     /// Asks all nodes for the counts with these names, and adds them up.

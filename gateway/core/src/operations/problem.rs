@@ -122,6 +122,13 @@ impl Problem {
         problem
     }
 
+    /// An operator's change was sent to a node, which has not confirmed it.
+    pub(crate) fn unconfirmed(detail: impl Into<Cow<'static, str>>) -> Self {
+        let mut problem = Self::new(Code::Unavailable, detail);
+        problem.0.outcome = Some(Outcome::Unknown);
+        problem
+    }
+
     pub(crate) fn method_not_allowed(allow: &'static str, detail: impl Into<Cow<'static, str>>) -> Self {
         Self::of(ProblemCode::MethodNotAllowed { allow }, detail)
     }

@@ -119,7 +119,9 @@ async fn tombstone_of(shard: &Shard, key: &EntityKey, version: Option<Version>) 
         return Ok(last);
     }
     check_ancestors(shard, key).await?;
-    Err(refused(key, "it exists. If its id was used again after a deletion, read the earlier state with ?version="))
+    let why = "it exists, so it is back already, or was never deleted. If its id was used again after a deletion, read the \
+               earlier state with ?version=";
+    Err(refused(key, why))
 }
 
 /// True if an erasure has removed the tombstone with this version. Without a version, true if the last event is an erasure.
