@@ -1,7 +1,8 @@
 // The view of the recent decisions and calls of all nodes: their outcomes, log lines, and where their time went. The
 // nodes apply the filters, and the page keeps only the latest answer, so an erased entity leaves it too.
 
-import { call } from "./api.js";
+import { call, fetchMembers } from "./api.js";
+import { namer } from "./cluster-model.js";
 import { h, render, submitting } from "./dom.js";
 import { duration, plural, some, time } from "./format.js";
 import { badge, card, empty, heading, progressOf, table, verbatim } from "./notices.js";
@@ -33,6 +34,7 @@ import { current, link, queryOf } from "./routes.js";
  */
 
 const POLL_MS = 1000;
+const NAMES_POLL_MS = 10_000;
 const PHASES = /** @type {const} */ (["waiting", "loading", "deciding", "committing"]);
 const FILTERS = ["kind", "id", "outcome", "trace"];
 const COLUMNS = ["Time", "Decision", "Outcome", ">Duration", "Where the time went", "Node", "Trace"];
@@ -55,6 +57,7 @@ export function activityView({ root, signal }) {
   /** @type {import("./poll.js").Loaded<Page>} */
   let loaded = {};
   let polling = new AbortController();
+  let name = namer([]);
 
   function follow() {
     polling.abort();
@@ -90,10 +93,14 @@ export function activityView({ root, signal }) {
       root,
       heading("Activity", data && !data.keepsAll && h("span.facts", null, kept)),
       missing.length > 0 && h("div.notice.warn", { role: "status" }, `Some nodes are left out. ${some(missing)}.`),
-      card("Recent decisions", controls, filterForm(), progressOf(loaded, "the decisions"), data && list(data)),
+      card("Recent decisions", controls, filterForm(), progressOf(loaded, "the decisions"), data && list(data, name)),
     );
   }
 
+  poll(signal, NAMES_POLL_MS, fetchMembers, ({ data = [] }) => {
+    name = namer(data);
+    draw();
+  });
   follow();
   return follow;
 }
@@ -123,8 +130,11 @@ function filterForm() {
   );
 }
 
-/** @param {Page} page */
-function list({ decisions }) {
+/**
+ * @param {Page} page
+ * @param {import("./cluster-model.js").Namer} name
+ */
+function list({ decisions }, name) {
   if (decisions.length === 0) {
     return Object.values(filtersOf(current().params)).some(Boolean)
       ? empty("No recent decision matches the filter", "Kinds and ids must match exactly.")
@@ -132,14 +142,15 @@ function list({ decisions }) {
   }
   // Calls have no bars, because theirs would dwarf those of decisions.
   const longest = Math.max(1, ...decisions.map((decision) => (decision.call ? 0 : totalOf(decision.times))));
-  return table("Decisions", COLUMNS, decisions.map((decision) => row(decision, longest)).toReversed());
+  return table("Decisions", COLUMNS, decisions.map((decision) => row(decision, longest, name)).toReversed());
 }
 
 /**
  * @param {Decision} decision
  * @param {number} longest The duration that fills a bar.
+ * @param {import("./cluster-model.js").Namer} name
  */
-function row(decision, longest) {
+function row(decision, longest, name) {
   const { node, shard, timeMicros, kind, id, command, cause, trace, outcome, reason, times } = decision;
   const entity = h("a", { href: link(["entities", kind, id]) }, verbatim(`${kind}/${id}`));
   const sender = decision.sender ? [" from ", verbatim(decision.sender)] : [];
@@ -155,7 +166,7 @@ function row(decision, longest) {
     h("td", null, badge(OUTCOMES[outcome] ?? "plain", outcome), reason && [" ", h("span.name", null, reason)]),
     h("td.number", null, duration(totalOf(times) / 1e6)),
     h("td", null, decision.call ? attemptsOf(decision.call) : bar(times, longest)),
-    h("td.muted.name", { title: `Shard ${shard}` }, node),
+    h("td.muted.name", { title: `Shard ${shard}` }, name(node)),
     h(
       "td",
       null,

@@ -46,6 +46,18 @@ export function fetchAccess(offered = credentials) {
   return call("access", { headers: headersOf(offered) });
 }
 
+/**
+ * The members of the cluster, for views that know nodes only by their addresses. They manage without, so this never fails.
+ * @param {AbortSignal} signal
+ * @returns {Promise<import("./cluster-model.js").Member[]>}
+ */
+export function fetchMembers(signal) {
+  return call("overview", { signal }).then(
+    (overview) => /** @type {import("./cluster-model.js").Overview} */ (overview).cluster.members,
+    () => [],
+  );
+}
+
 /** The gateway's time in milliseconds, up to a second early. The browser's own clock may be far off. */
 export function gatewayNow() {
   return Date.now() + clockOffsetMs;

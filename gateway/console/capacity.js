@@ -1,6 +1,6 @@
 // The view of how full the cluster is: disks and the days that they will last, shards, idempotency keys, and the backup.
 
-import { call } from "./api.js";
+import { call, fetchMembers } from "./api.js";
 import { namer } from "./cluster-model.js";
 import { h, render } from "./dom.js";
 import { bytes, count, duration, plural, some } from "./format.js";
@@ -9,6 +9,7 @@ import { poll } from "./poll.js";
 import { link } from "./routes.js";
 
 /**
+ * @import { Member } from "./cluster-model.js"
  * @import { Child } from "./dom.js"
  * @typedef {object} Disk
  * @property {number} totalBytes
@@ -42,12 +43,18 @@ const BACKUP_SECONDS = { bad: 600, warn: 120 };
 export function capacityView({ root, signal }) {
   /** @type {import("./poll.js").Loaded<Capacity>} */
   let loaded = {};
+  /** @type {Member[]} */
+  let members = [];
   const draw = () =>
-    render(root, heading("Capacity"), progressOf(loaded, "capacity"), loaded.data && page(loaded.data));
+    render(root, heading("Capacity"), progressOf(loaded, "capacity"), loaded.data && page(loaded.data, members));
   /** @type {(signal: AbortSignal) => Promise<Capacity>} */
   const load = (signal) => call("capacity", { signal });
   poll(signal, POLL_MS, load, (next) => {
     loaded = next;
+    draw();
+  });
+  poll(signal, POLL_MS, fetchMembers, ({ data = [] }) => {
+    members = data;
     draw();
   });
   draw();
@@ -56,12 +63,13 @@ export function capacityView({ root, signal }) {
 
 /**
  * @param {Capacity} capacity
+ * @param {Member[]} members
  * @returns {Child}
  */
-function page({ nodes, unanswered, isComplete }) {
+function page({ nodes, unanswered, isComplete }, members) {
   const gaps = unanswered.length > 0 && h("div.notice.warn", null, `Numbers are missing for ${some(unanswered, 3)}.`);
   if (!nodes.length) return [gaps, h("div.card", null, empty("No node has reported its capacity"))];
-  const name = namer(nodes.map(({ address }) => ({ id: null, address })));
+  const name = namer(members.length ? members : nodes.map(({ address }) => ({ id: null, address })));
   const obstacles = new Set(nodes.flatMap(({ archive }) => archive?.obstacle ?? []));
   return [
     gaps,

@@ -41,6 +41,7 @@ export function nodeMap({ cluster: { members, regions, balance }, shards }, name
       order(a.region ?? "", b.region ?? "") ||
       order(a.zone ?? "", b.zone ?? "") ||
       order(a.machine ?? "", b.machine ?? "") ||
+      order(a.pod ?? "", b.pod ?? "") ||
       order(a.address, b.address),
   );
   const view = {
@@ -216,7 +217,7 @@ function nodeCard(member, replicas, view) {
           ? `Owns ${count(owned)}, follows ${count(followed)}`
           : `Has ${plural(followed, "replica")} out of reach`,
       ),
-      member.machine && h("span.machine", null, `On ${member.machine}`),
+      member.machine && member.machine !== view.name(key) && h("span.machine", null, `On ${member.machine}`),
       h("span.load", null, loadOf(member)),
       load && loadMeter(load),
     ),
@@ -259,5 +260,11 @@ function stateBadge({ answered, state }, local) {
 /** @param {Member} member */
 function loadOf({ answered, load, suspectedSince }) {
   if (!answered) return suspectedSince && ["Silent since ", time(suspectedSince)];
-  return load && `${rate(load.requestsPerSecond)} req/s · ${load.cpuPercent}% CPU · ${bytes(load.residentBytes)}`;
+  if (!load) return null;
+  const cache = h(
+    "span.name",
+    { title: "The entities in memory. The process uses more." },
+    `${bytes(load.residentBytes)} cached`,
+  );
+  return [`${rate(load.requestsPerSecond)} req/s · ${load.cpuPercent}% CPU · `, cache];
 }

@@ -10,6 +10,7 @@ import { bytes, count, duration, some } from "./format.js";
  * @property {string} [region]
  * @property {string | null} zone
  * @property {string} [machine]
+ * @property {string} [pod]
  * @property {string | null} version
  * @property {boolean} answered
  * @property {{ cpuPercent: number, residentBytes: number, requestsPerSecond: number } | null} load
@@ -77,15 +78,27 @@ import { bytes, count, duration, some } from "./format.js";
  */
 
 /**
- * Names each node by the first label of its host, such as `berth-node-0`, or by its address if that is ambiguous.
- * @param {Pick<Member, "id" | "address">[]} members
+ * Names each node by its pod, or by a machine that it has to itself, as `berth status` does. Other nodes get the first label
+ * of their host, such as `node-1`, or their address if that is ambiguous. The result takes a node's id or its address.
+ * @param {Pick<Member, "id" | "address" | "pod" | "machine">[]} members
  * @returns {Namer}
  */
 export function namer(members) {
   const labels = members.map(({ address }) => /^[a-z][^.:]*/i.exec(address)?.[0] ?? address);
   const isUnique = new Set(labels).size === labels.length;
-  const names = new Map(members.map((member, index) => [keyOf(member), isUnique ? labels[index] : member.address]));
-  return (node) => names.get(node) ?? `node ${node.slice(0, 8)}`;
+  const [pods, machines] = [Map.groupBy(members, ({ pod }) => pod), Map.groupBy(members, ({ machine }) => machine)];
+
+  /** @type {Map<string, string>} */
+  const names = new Map();
+  for (const [index, member] of members.entries()) {
+    const { address, pod, machine } = member;
+    let name = (isUnique && labels[index]) || address;
+    // A pod that has replaced another may have the same name.
+    if (pod) name = pods.get(pod)?.length === 1 ? pod : `${pod} (${address})`;
+    else if (machine && machines.get(machine)?.length === 1) name = machine;
+    names.set(keyOf(member), name).set(address, name);
+  }
+  return (node) => names.get(node) ?? (node.includes(":") ? node : `node ${node.slice(0, 8)}`);
 }
 
 /**

@@ -18,7 +18,7 @@ import { nodeControls } from "./local-nodes.js";
 import { badge, card, heading, progressOf, sentence, stat } from "./notices.js";
 import { poll } from "./poll.js";
 import { READINGS_MAX, WINDOW_SECONDS, recent, record, series } from "./rates.js";
-import { link } from "./routes.js";
+import { link, runbookLink } from "./routes.js";
 
 /**
  * @import { Change, Finding, Namer, Overview } from "./cluster-model.js"
@@ -119,11 +119,11 @@ function page(loaded, controls) {
       h(
         "div.stack",
         { class: urgent.length > 0 && "urgent" },
-        urgent.length > 0 && findingsCard("Needs attention", urgent),
+        urgent.length > 0 && findingsCard("Needs attention", urgent, name),
         progressCard(overview, name),
         movesCard(overview, name),
         loadCard(overview, name),
-        notes.length > 0 && findingsCard("Notes", notes),
+        notes.length > 0 && findingsCard("Notes", notes, name),
         activityCard(),
       ),
     ),
@@ -182,17 +182,23 @@ function sparkline(values) {
 /**
  * @param {string} title
  * @param {Finding[]} findings
+ * @param {Namer} name
  */
-function findingsCard(title, findings) {
+function findingsCard(title, findings, name) {
   const lines = [...Map.groupBy(findings, ({ code }) => code)].map(([code, alike]) => {
     const { severity, runbook } = /** @type {Finding} */ (alike[0]);
     const view = VIEWS[code];
     const texts = alike.map(({ node, text }) => {
-      const whole = node ? `${node}: ${text}` : sentence(text);
+      const whole = node ? `${name(node)}: ${text}` : sentence(text);
       return h("p", null, view ? h("a", { href: link([view]) }, whole) : whole);
     });
-    const name = h("p", null, badge(TONES[severity], severity), " ", h("code", null, code));
-    return h("li", { key: code }, h("div", null, name, texts, h("p.muted", null, `Runbook: ${runbook}`)));
+    const head = h("p", null, badge(TONES[severity], severity), " ", h("code", null, code));
+    const advice = h(
+      "a",
+      { href: runbookLink(runbook), "aria-label": `Open the runbook for ${code}` },
+      "Open the runbook",
+    );
+    return h("li", { key: code }, h("div", null, head, texts, h("p", null, advice)));
   });
   return card(title, null, h("ul.lines.findings", { tabindex: 0, "aria-label": `${title}: findings` }, lines));
 }
@@ -248,16 +254,15 @@ function movesCard({ cluster: { members, splits }, shards }, name) {
  * @param {Overview} overview
  * @param {Namer} name
  */
-function progressCard({ cluster: { members, progress = [] } }, name) {
+function progressCard({ cluster: { progress = [] } }, name) {
   if (!progress.length) return null;
   const lines = progress.slice(0, LINES_MAX).map((each) => {
     const { work, title, node, shard, target, done, total, stalledSeconds } = each;
-    const id = members.find(({ address }) => address === node)?.id;
     const subject = target ? `${title} to ${name(target)}` : title;
     return h(
       "li",
       { key: `${work} ${node} ${shard} ${target}`, class: stalledSeconds !== null && "stalled" },
-      h("strong", null, id ? name(id) : node),
+      h("strong", null, node && name(node)),
       h("span", null, subject),
       total !== null && h("progress", { max: total || 1, value: done, "aria-label": subject }),
       h("span.figures", null, describeProgress(each)),

@@ -15,6 +15,7 @@ import { messagesView } from "./messages.js";
 import { empty, failure, heading, loading, sentence } from "./notices.js";
 import { attempt } from "./poll.js";
 import { current, link } from "./routes.js";
+import { runbookView } from "./runbook.js";
 import { scriptsView } from "./scripts.js";
 import { CREDENTIALS_CHANGED, signIn, signOut } from "./sign-in.js";
 
@@ -26,7 +27,7 @@ import { CREDENTIALS_CHANGED, signIn, signOut } from "./sign-in.js";
  * @property {string[]} path The route after the section's name.
  * @property {Access} access
  * @typedef {(context: Context) => () => unknown} View Returns the function to call when the URL's parameters change.
- * @typedef {{ name: string, title: string, needs: "cluster" | "entities" | "messages", views: View[] }} Section
+ * @typedef {{ name: string, title: string, needs?: "cluster" | "entities" | "messages", views: View[] }} Section
  */
 
 /**
@@ -45,6 +46,11 @@ const SECTIONS = [
   { name: "scripts", title: "Scripts", needs: "cluster", views: [scriptsView] },
   { name: "failures", title: "Failures", needs: "messages", views: [failuresView] },
 ];
+/**
+ * Findings link to it, so it is not in the top bar. It says nothing about a cluster, and needs no credential.
+ * @type {Section}
+ */
+const RUNBOOKS = { name: "runbooks", title: "Runbooks", views: [runbookView, runbookView] };
 const THEME_KEY = "berth-theme";
 
 const bar = /** @type {HTMLElement} */ (document.getElementById("bar"));
@@ -78,7 +84,7 @@ async function start() {
 function show() {
   shown?.leave.abort();
   const [name, ...path] = current().path;
-  const section = SECTIONS.find((each) => each.name === name);
+  const section = [...SECTIONS, RUNBOOKS].find((each) => each.name === name);
   const view = section?.views[path.length];
   const root = document.createElement("div");
   main.replaceChildren(root);
@@ -95,7 +101,7 @@ function show() {
     );
   } else if (!access.data) {
     render(root, heading(section.title), access.error ? failure(access.error, start) : loading("the console"));
-  } else if (!access.data[section.needs].allowed) {
+  } else if (section.needs && !access.data[section.needs].allowed) {
     render(root, heading(section.title), refusal(access.data[section.needs]));
   } else {
     shown.update = view({ root, signal: shown.leave.signal, path, access: access.data });

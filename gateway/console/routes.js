@@ -72,6 +72,15 @@ export function entityLink(key, params) {
 }
 
 /**
+ * Links to a page of the manual's folder `operate`.
+ * @param {string} path Such as `sizing.md#overload`. The folder may precede it.
+ */
+export function runbookLink(path) {
+  const [, page = "", section] = /([^/#]*?)(?:\.md)?(?:#(.*))?$/.exec(path) ?? [];
+  return link(["runbooks", page], { section });
+}
+
+/**
  * Escapes `kind/id` for the path of a call. Only the id of a child keeps its slashes.
  * @param {string} key
  */

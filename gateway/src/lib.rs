@@ -15,7 +15,7 @@ pub use berth_gateway_core::grpc;
 #[doc(hidden)]
 pub use berth_gateway_core::{
     ClockRefusal, Config, Handle, LOCAL_NODES_PATH, LocalNode, LocalNodeList, LocalNodes, LocalState, MovableClock,
-    NodeChange, NodeRefusal, NodeRequest, admin_paths, start,
+    NodeChange, NodeRefusal, NodeRequest, admin_paths, runbook, start,
 };
 #[doc(inline)]
 pub use berth_shared::process::embedding::Error;

@@ -1,5 +1,5 @@
 //! The commands `restore`, which begins a cluster with what an archive has, and `verify`, which tries that out in a temporary folder.
-//! `choose` says which history of an archive counts.
+//! `choose` says which timeline of an archive counts.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -46,7 +46,7 @@ const CHOICE_LOOK_INTERVAL: Duration = Duration::from_secs(2);
 /// An archive, as it was at some time.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Archive {
-    /// The archive: s3://BUCKET/FOLDER, gs://…, az://…, or a folder. Its current history is used, unless the URL ends with the id of another one.
+    /// The archive: s3://BUCKET/FOLDER, gs://…, az://…, or a folder. Its current timeline is used, unless the URL ends with the id of another one.
     #[arg(long, value_name = "URL")]
     from: String,
     /// Use only the writes up to this time, such as 2026-01-31T12:00:00Z.
@@ -107,14 +107,14 @@ pub(crate) struct VerifyArguments {
     entity: Option<EntityKey>,
 }
 
-/// Makes one history of an archive the current one, in place of all others. Its cluster is released if it was held as replaced. Stop
-/// the other cluster first. Shows what `latest` restores afterwards, and exits with 1 if that is not the chosen history.
+/// Makes one timeline of an archive the current one, in place of all others. Its cluster is released if it was held as replaced. Stop
+/// the other cluster first. Shows what `latest` restores afterwards, and exits with 1 if that is not the chosen timeline.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ChooseArguments {
-    /// The archive's URL with the id of the history, as `berth status` or a refused restore names it.
+    /// The archive's URL with the id of the timeline, as `berth status` or a refused restore names it.
     #[arg(value_name = "URL")]
     history: String,
-    /// Choose it even though other histories have erasures. Without this, they are listed.
+    /// Choose it even though other timelines have erasures. Without this, they are listed.
     #[arg(long)]
     confirm: bool,
     #[command(flatten)]

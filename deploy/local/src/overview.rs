@@ -46,6 +46,7 @@ const GROUPS: [(&str, &[Entry]); 7] = [
         "to operate a cluster",
         &[
             ("status", "Show nodes, shards and what needs attention"),
+            ("runbook", "Print what to do about a finding"),
             ("logs", "Print recent decisions, with their times and log lines"),
             ("node", "Add, drain, kill or start a node of a one-process cluster"),
             ("split", "Double the number of shards"),
@@ -60,7 +61,7 @@ const GROUPS: [(&str, &[Entry]); 7] = [
             ("recover", "Recover shards that have lost their quorum"),
             ("restore", "Restore an archive into a new cluster"),
             ("verify", "Check that an archive can be restored"),
-            ("choose", "Say which history of an archive counts"),
+            ("choose", "Say which timeline of an archive counts"),
         ],
     ),
     ("to learn more", &[("help", "Describe a command and its options")]),

@@ -1,9 +1,11 @@
 // Tests of the console, in Chromium against real clusters.
 
 import assert from "node:assert/strict";
+import { readdirSync } from "node:fs";
+import { join } from "node:path";
 import { after, before, describe } from "node:test";
 import { connect } from "../../../shared/typescript/src/index.js";
-import { freePorts, full, launch, startBerth, startCluster, until } from "../../../loadtests/javascript/harness.js";
+import { freePorts, full, launch, root, startBerth, startCluster, until } from "../../../loadtests/javascript/harness.js";
 import { card, keyOf, scenarios, secret, sees, signIn } from "./scenarios.js";
 
 const MARKUP = `<img src=x onerror="alert(1)"><script>alert(2)</script>'&amp;/ ?#%41@1.0`;
@@ -502,7 +504,7 @@ function ofOneNode() {
   it("nodes are grouped by region, then by zone", async ({ page, visit }) => {
     const real = await (await fetch(`${cluster.admin}/console/api/overview`)).json();
     const members = [
-      { region: "us", zone: "a", machine: "<i>server</i>" },
+      { region: "us", zone: "a", machine: "<i>server</i>", pod: "berth-0" },
       { region: "<b>eu</b>", zone: "a" },
       { region: "<b>eu</b>", zone: "b" },
       { zone: null },
@@ -515,6 +517,36 @@ function ofOneNode() {
     await sees(page.getByRole("group", { name: "Region <b>eu</b>" }).getByRole("group", { name: "b" }), "n2");
     await sees(page.getByRole("group", { name: "Nodes without a region" }), "n3");
     await page.unroute("**/api/overview");
+  });
+
+  it("nodes are named by their pods or machines", async ({ page, visit }) => {
+    const real = await (await fetch(`${cluster.admin}/console/api/overview`)).json();
+    const places = [{ pod: "a", machine: "x" }, { machine: "x" }, { machine: "y" }, { pod: "b" }, { pod: "b" }];
+    const members = places.map((place, id) => ({ ...real.cluster.members[0], id: `${id}`, address: `10.0.0.${id}:7400`, ...place }));
+    const findings = [{ code: "disk-full", severity: "warning", node: "10.0.0.0:7400", text: "it is full", runbook: "overload.md" }];
+    await page.route("**/api/overview", (route) => route.fulfill({ json: { ...real, cluster: { ...real.cluster, members, findings } } }));
+    await visit(["cluster"]);
+    await sees(card(page, "Needs attention"), "a: it is full");
+    const names = await page.locator(".node-head a").allInnerTexts();
+    assert.deepEqual(names.toSorted(), ["10.0.0.1:7400", "a", "b (10.0.0.3:7400)", "b (10.0.0.4:7400)", "y"]);
+    await page.unroute("**/api/overview");
+  });
+
+  it("every runbook is shown without the marks of Markdown", async ({ page, visit }) => {
+    for (const file of readdirSync(join(root, "shared/manual/operate"))) {
+      await visit(["nowhere"]);
+      await visit(["runbooks", file.replace(/\.md$/, "")]);
+      const prose = await page.locator("article").evaluate((article) => {
+        const copy = article.cloneNode(true);
+        for (const code of copy.querySelectorAll("code")) code.remove();
+        return copy.textContent;
+      });
+      assert.doesNotMatch(prose, /`|\*|\]\(|\||<!--|## |has moved See/, file);
+    }
+
+    await visit(["runbooks", "overload"]);
+    await page.waitForFunction(() => Math.abs(document.getElementById("overload")?.getBoundingClientRect().top) < 50);
+    assert.match(page.url(), /runbooks\/sizing\?section=overload$/);
   });
 
   it("differences, rates and quantiles are computed exactly", async ({ page, visit }) => {

@@ -115,6 +115,9 @@ function forItsDeveloper() {
     await sees(page.getByRole("alert"), "Add or start a node first");
     await button(page, "Kill node-2").click();
     await sees(card(page, "Needs attention"), /No quorum for shards 0, 1, 2, 3, 4, 5.*Start the missing nodes/);
+    await page.getByRole("link", { name: "Open the runbook for quorum-lost" }).click();
+    await page.getByRole("heading", { name: "A shard has lost its quorum" }).waitFor();
+    await page.goBack();
     await button(page, "Kill node-3").click();
     await sees(card(page, "Needs attention"), "No node of a cluster answers");
 

@@ -40,6 +40,7 @@ pub use admin::admin_paths;
 pub use admin::clock::{ClockRefusal, MovableClock};
 pub use app::{Handle, start, start_with};
 pub use config::Config;
+pub use console::runbooks::runbook;
 pub use local_nodes::{
     LocalNode, LocalNodeList, LocalNodes, LocalState, NodeChange, NodeRefusal, NodeRequest, PATH as LOCAL_NODES_PATH,
 };

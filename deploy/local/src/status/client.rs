@@ -2,7 +2,7 @@
 
 use berth_gateway::{LOCAL_NODES_PATH, LocalNodeList, LocalState};
 use berth_shared::cluster_version::ClusterVersion;
-use berth_shared::seam::Seams;
+use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::views::activity_page::{BUSIEST_PATH, Busiest};
 use berth_shared::views::cluster_view::{ClusterView, ShardsView};
 use berth_shared::views::deployment_view::DeploymentView;
@@ -13,7 +13,13 @@ use crate::admin_port::{Access, Address, Error, ask};
 
 const HINT: &str = "Give the admin port of a gateway or a node with --url URL";
 
-pub(super) async fn look(seams: &Seams, address: &Address, access: &Access) -> Result<Seen, Error> {
+/// Details that have not arrived by the time `until` are left out.
+pub(super) async fn look(
+    seams: &Seams,
+    address: &Address,
+    access: &Access,
+    until: Option<BootInstant>,
+) -> Result<Seen, Error> {
     let mut seen = ask(seams, address, access, HINT, async |asking| {
         let cluster: ClusterView = asking.get("/v1/cluster").await?;
         let shards = match asking.get("/v1/cluster/shards").await {
@@ -32,6 +38,17 @@ pub(super) async fn look(seams: &Seams, address: &Address, access: &Access) -> R
         })
     })
     .await?;
+
+    let details = add_details(&mut seen, seams, address, access);
+    match until {
+        Some(until) => _ = seams.spawner.timeout(until.since(seams.clock.now()), details).await,
+        None => details.await,
+    }
+    Ok(seen)
+}
+
+/// Adds what not every admin port tells.
+async fn add_details(seen: &mut Seen, seams: &Seams, address: &Address, access: &Access) {
     if seen.groups().any(|(_, group)| seen.cluster.has_lost_quorum(group)) {
         // Only nodes have this page, so an error means that the address is of no use for a recovery.
         let view = ask(seams, address, access, HINT, async |asking| asking.get::<RecoveryView>("/v1/recovery").await);
@@ -55,5 +72,4 @@ pub(super) async fn look(seams: &Seams, address: &Address, access: &Access) -> R
         let view = ask(seams, address, access, HINT, async |asking| asking.get::<Busiest>(BUSIEST_PATH).await);
         seen.busiest = view.await.unwrap_or_default().roots;
     }
-    Ok(seen)
 }

@@ -6,7 +6,7 @@ use berth_shared::ids::NodeId;
 use berth_shared::progress::text::brief;
 use berth_shared::views::balance_view::ShiftView;
 
-use super::Seen;
+use super::{Seen, names};
 
 /// Maximum number of shifts listed; the earlier ones are counted.
 const SHIFTS_MAX: usize = 10;
@@ -16,7 +16,7 @@ pub(super) fn lines(seen: &Seen) -> Vec<String> {
     let Some(balance) = &seen.cluster.balance else { return Vec::new() };
     let name = |node: NodeId| {
         let member = seen.cluster.members.iter().find(|member| member.id == Some(node));
-        member.map_or_else(|| node.to_string(), |member| member.address.clone())
+        member.map_or_else(|| node.to_string(), |member| names::of_address(seen, &member.address))
     };
     let hot = balance.nodes.iter().filter(|node| node.hot);
     let mut lines: Vec<String> = hot

@@ -6,6 +6,7 @@ mod check;
 mod client;
 mod deployment;
 mod load;
+mod names;
 mod quorum;
 mod removal;
 mod show;
@@ -19,7 +20,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use berth_shared::ids::NodeId;
-use berth_shared::seam::Seams;
+use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::views::activity_view::BusyRoot;
 use berth_shared::views::cluster_view::{ClusterView, GroupView, ShardsView};
 use berth_shared::views::deployment_view::DeploymentView;
@@ -27,7 +28,7 @@ use berth_shared::views::finding::{Evidence, Finding, diagnose};
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::admin_port::{Access, Address, Pasted};
+use crate::admin_port::{ANSWER_MAX, Access, Address, Error, Pasted};
 use crate::output;
 use show::{Style, show};
 pub(crate) use waiting::split_reasons;
@@ -56,7 +57,7 @@ pub(crate) struct Arguments {
     #[arg(long)]
     watch: bool,
     /// For scripts: exit with 3 if a shard has no owner or is still being restored, with 4 for a disk fault or another critical fault, with 1 if the cluster
-    /// cannot be asked, and otherwise with 0. With BERTHCLI_ONLY_OWNERS=true, it never exits with 4.
+    /// cannot be asked, and otherwise with 0. With BERTHCLI_ONLY_OWNERS=true, it never exits with 4. It takes at most 10 s.
     #[arg(long, conflicts_with = "watch")]
     check: bool,
     /// Print one JSON object instead: that of /v1/cluster, with the shards of /v1/cluster/shards.
@@ -134,15 +135,8 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let seams = Seams::system();
     let style = Style::of(std::io::stdout().is_terminal(), std::env::var_os("NO_COLOR").is_some_and(|v| !v.is_empty()));
     if !arguments.watch {
-        let mut seen = client::look(&seams, &arguments.address, &arguments.access).await;
-        for _ in 0..CHECK_RETRIES {
-            if !arguments.check || seen.as_ref().is_ok_and(Seen::is_served) {
-                break;
-            }
-            seams.spawner.sleep(WATCH_PAUSE).await;
-            seen = client::look(&seams, &arguments.address, &arguments.access).await;
-        }
-        let seen = seen?;
+        let look = async |until| client::look(&seams, &arguments.address, &arguments.access, until).await;
+        let seen = if arguments.check { look_until_served(&seams, look).await? } else { look(None).await? };
         output::write(&if arguments.json { json(&seen)? } else { frame(&seen, arguments, style) })?;
         return Ok(if arguments.check { seen.verdict() } else { ExitCode::SUCCESS });
     }
@@ -154,6 +148,27 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         watched = watch(&seams, arguments, style) => watched?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The result of the first look that finds all shards served, or else of the last one that ends within [`ANSWER_MAX`].
+async fn look_until_served(
+    seams: &Seams,
+    look: impl AsyncFn(Option<BootInstant>) -> Result<Seen, Error>,
+) -> Result<Seen, Error> {
+    let until = seams.clock.now() + ANSWER_MAX;
+    let mut seen = look(Some(until)).await;
+    for _ in 0..CHECK_RETRIES {
+        if seen.as_ref().is_ok_and(Seen::is_served) {
+            break;
+        }
+        let again = async {
+            seams.spawner.sleep(WATCH_PAUSE).await;
+            look(Some(until)).await
+        };
+        let Some(later) = seams.spawner.timeout(until.since(seams.clock.now()), again).await else { break };
+        seen = later;
+    }
+    seen
 }
 
 fn json(seen: &Seen) -> serde_json::Result<String> {
@@ -182,7 +197,7 @@ fn frame(seen: &Seen, arguments: &Arguments, style: Style) -> String {
 /// Returns when standard output is closed.
 async fn watch(seams: &Seams, arguments: &Arguments, style: Style) -> anyhow::Result<()> {
     loop {
-        let frame = match client::look(seams, &arguments.address, &arguments.access).await {
+        let frame = match client::look(seams, &arguments.address, &arguments.access, None).await {
             Ok(seen) => frame(&seen, arguments, style),
             Err(error) => format!("{error}\n\nTrying again every second.\n"),
         };

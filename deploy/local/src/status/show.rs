@@ -13,7 +13,7 @@ use berth_shared::views::report::{Load, NodeState};
 use berth_shared::views::split_view::SplitsView;
 
 use super::waiting::{counted, waiting};
-use super::{Seen, is_placed};
+use super::{Seen, is_placed, names};
 
 /// Maximum number of moves listed, and of lines of progress; the rest are counted.
 const MOVES_MAX: usize = 20;
@@ -85,6 +85,9 @@ fn findings(out: &mut String, seen: &Seen, style: Style) {
     }
     for alike in listed.chunk_by(|one, other| one.code == other.code) {
         let Finding { severity, code, runbook, .. } = alike[0];
+        // A later release may have findings whose runbooks this program lacks.
+        let is_known = Code::ALL.iter().any(|known| known.as_str() == code);
+        let runbook = if is_known { format!("berth runbook {code}") } else { runbook.clone() };
         let name = format!("{} {code}", severity.as_str());
         let name = match severity {
             Severity::Critical => style.paint(Colour::Red, &name),
@@ -92,7 +95,10 @@ fn findings(out: &mut String, seen: &Seen, style: Style) {
             Severity::Info => name,
         };
         line(out, &format!("  {name} ({runbook})"));
-        alike.iter().for_each(|finding| line(out, &format!("    - {finding}")));
+        for Finding { node, text, .. } in alike {
+            let subject = node.as_ref().map(|address| format!("{}: ", names::of_address(seen, address)));
+            line(out, &format!("    - {}{text}", subject.unwrap_or_default()));
+        }
     }
 }
 
@@ -133,8 +139,9 @@ fn title(out: &mut String, seen: &Seen, style: Style) {
 
 // ---- Members
 
-const HEADINGS: [&str; 13] = [
+const HEADINGS: [&str; 14] = [
     "node",
+    "pod",
     "address",
     "state",
     "region",
@@ -143,22 +150,26 @@ const HEADINGS: [&str; 13] = [
     "program",
     "cpu",
     "of mean",
-    "memory",
+    "entity cache",
     "requests/s",
     "owns",
     "holds",
 ];
+/// The column that is shown only on Kubernetes.
+const POD: usize = 1;
+/// The column that has a colour.
+const STATE: usize = 3;
 /// The column that is shown only in a cluster with regions.
-const REGION: usize = 3;
+const REGION: usize = 4;
 /// The column that is shown only if a node names its machine.
-const MACHINE: usize = 5;
+const MACHINE: usize = 6;
 /// The column that is shown only once the planner has measured the load.
-const OF_MEAN: usize = 8;
+const OF_MEAN: usize = 9;
 /// First column with numbers, which are aligned to the right.
-const NUMBERS_FROM: usize = 7;
+const NUMBERS_FROM: usize = 8;
 
 struct Row {
-    cells: [String; 13],
+    cells: [String; 14],
     colour: Option<Colour>,
     held: u64,
 }
@@ -172,6 +183,7 @@ fn members(out: &mut String, seen: &Seen, style: Style) {
     let widths: Vec<usize> = (0..HEADINGS.len()).map(width).collect();
     let has_machines = seen.cluster.members.iter().any(|member| member.machine.is_some());
     let is_shown = |column: usize| match column {
+        POD => seen.cluster.members.iter().any(|member| member.pod.is_some()),
         REGION => seen.cluster.regions.is_some(),
         MACHINE => has_machines,
         OF_MEAN => seen.cluster.balance.as_ref().is_some_and(|balance| !balance.nodes.is_empty()),
@@ -183,7 +195,7 @@ fn members(out: &mut String, seen: &Seen, style: Style) {
             let pad = " ".repeat(widths[column] - cell.chars().count());
             let text = if column >= NUMBERS_FROM { format!("{pad}{cell}") } else { format!("{cell}{pad}") };
             match colour {
-                Some(colour) if column == 2 => style.paint(colour, &text),
+                Some(colour) if column == STATE => style.paint(colour, &text),
                 _ => text,
             }
         });
@@ -210,6 +222,7 @@ fn row(seen: &Seen, member: &MemberView) -> Row {
     Row {
         cells: [
             member.id.map_or_else(unknown, |id| id.to_string()),
+            member.pod.clone().unwrap_or_else(unknown),
             member.address.clone(),
             state.to_owned(),
             member.region.clone().unwrap_or_else(unknown),
@@ -306,7 +319,7 @@ fn moves(out: &mut String, seen: &Seen, style: Style) {
     for (name, moving) in moves.iter().take(MOVES_MAX) {
         let since =
             seen.since(moving.since.as_deref()).map_or_else(String::new, |since| format!("for {}", brief(since)));
-        line(out, &format!("  {name:<12}  {:<14}  {}  {since}", moving.step, moving.target));
+        line(out, &format!("  {name:<12}  {:<14}  {}  {since}", moving.step, names::of_node(seen, moving.target)));
     }
     if let Some(rest) = moves.len().checked_sub(MOVES_MAX).filter(|rest| *rest > 0) {
         line(out, &format!("  and {rest} more"));
@@ -325,13 +338,14 @@ fn progress(out: &mut String, seen: &Seen, style: Style) {
     }
 
     line(out, &style.paint(Colour::Bold, "Progress"));
-    let address = |id: &String| {
+    let name = |id: &String| {
         let member = seen.cluster.members.iter().find(|member| member.id.is_some_and(|node| node.to_string() == *id));
-        member.map_or_else(|| id.clone(), |member| member.address.clone())
+        member.map_or_else(|| id.clone(), |member| names::of_address(seen, &member.address))
     };
     let subject = |progress: &Progress| {
-        let target = progress.target.as_ref().map(|id| format!(" to {}", address(id))).unwrap_or_default();
-        format!("{}: {}{target}", progress.node.as_deref().unwrap_or("-"), progress.title)
+        let target = progress.target.as_ref().map(|id| format!(" to {}", name(id))).unwrap_or_default();
+        let node = progress.node.as_ref().map_or_else(|| "-".to_owned(), |address| names::of_address(seen, address));
+        format!("{node}: {}{target}", progress.title)
     };
     let subjects: Vec<String> = all.iter().take(MOVES_MAX).map(subject).collect();
     let width = subjects.iter().map(|subject| subject.chars().count()).max().unwrap_or(0);

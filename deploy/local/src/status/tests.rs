@@ -152,10 +152,10 @@ fn a_cluster_at_rest_is_a_table_and_one_line() {
     let expected = "\
 Cluster 00000000000000000000000000000007: 3 members, 3 shards, plan 8
 
-node              address  state  zone  program            cpu   memory  requests/s  owns  holds
-0000000000000001  n1:7400  ready  -     berth-node/0.1.0  12 %  3.0 MiB         120     1      3  [####################]
-0000000000000002  n2:7400  ready  -     berth-node/0.1.0  12 %  3.0 MiB         120     1      3  [####################]
-0000000000000003  n3:7400  ready  -     berth-node/0.1.0  12 %  3.0 MiB         120     1      3  [####################]
+node              address  state  zone  program            cpu  entity cache  requests/s  owns  holds
+0000000000000001  n1:7400  ready  -     berth-node/0.1.0  12 %       3.0 MiB         120     1      3  [####################]
+0000000000000002  n2:7400  ready  -     berth-node/0.1.0  12 %       3.0 MiB         120     1      3  [####################]
+0000000000000003  n3:7400  ready  -     berth-node/0.1.0  12 %       3.0 MiB         120     1      3  [####################]
 
 As planned  [####################]  3 of 3 shards
 
@@ -182,10 +182,10 @@ fn load_is_shown_with_the_reasons_for_shifts() {
         (vec![load(1, 160), load(2, 90), load(3, 50)], vec![shift(0, false, "23:40"), shift(2, true, "23:55")]);
     seen.cluster.balance = Some(BalanceView { paused: None, nodes, shifts });
     let expected = "\
-node              address  state  zone  program            cpu  of mean   memory  requests/s  owns  holds
-0000000000000001  n1:7400  ready  -     berth-node/0.1.0  12 %     1.60  3.0 MiB         120     1      3  [####################]
-0000000000000002  n2:7400  ready  -     berth-node/0.1.0  12 %     0.90  3.0 MiB         120     1      3  [####################]
-0000000000000003  n3:7400  ready  -     berth-node/0.1.0  12 %     0.50  3.0 MiB         120     1      3  [####################]
+node              address  state  zone  program            cpu  of mean  entity cache  requests/s  owns  holds
+0000000000000001  n1:7400  ready  -     berth-node/0.1.0  12 %     1.60       3.0 MiB         120     1      3  [####################]
+0000000000000002  n2:7400  ready  -     berth-node/0.1.0  12 %     0.90       3.0 MiB         120     1      3  [####################]
+0000000000000003  n3:7400  ready  -     berth-node/0.1.0  12 %     0.50       3.0 MiB         120     1      3  [####################]
 
 Load
   - n1:7400 has 1.60 times the mean load, and no shard can leave it now
@@ -262,11 +262,11 @@ fn moves_have_bars_and_what_is_waited_for_is_said() {
     let expected = "\
 Cluster 00000000000000000000000000000007: 4 members, 3 shards, plan 8
 
-node              address  state    zone  program            cpu   memory  requests/s  owns  holds
-0000000000000001  n1:7400  leaving  -     berth-node/0.1.0  12 %  3.0 MiB         120     1      3  [####################]
-0000000000000002  n2:7400  ready    -     berth-node/0.1.0  12 %  3.0 MiB         120     1      3  [####################]
-0000000000000003  n3:7400  ready    -     berth-node/0.1.0  12 %  3.0 MiB         120     1      3  [####################]
-0000000000000004  n4:7400  joining  b     berth-node/0.1.0  12 %  3.0 MiB         120     0      0  [....................]
+node              address  state    zone  program            cpu  entity cache  requests/s  owns  holds
+0000000000000001  n1:7400  leaving  -     berth-node/0.1.0  12 %       3.0 MiB         120     1      3  [####################]
+0000000000000002  n2:7400  ready    -     berth-node/0.1.0  12 %       3.0 MiB         120     1      3  [####################]
+0000000000000003  n3:7400  ready    -     berth-node/0.1.0  12 %       3.0 MiB         120     1      3  [####################]
+0000000000000004  n4:7400  joining  b     berth-node/0.1.0  12 %       3.0 MiB         120     0      0  [....................]
 
 As planned  [....................]  0 of 3 shards
 
@@ -479,4 +479,47 @@ fn machines_get_a_column_once_named() {
     seen.cluster.members[0].machine = Some("server-1".to_owned());
     let text = show(&seen, PLAIN);
     assert!(text.contains("zone  machine   program") && text.contains("ready  -     server-1  berth"), "{text}");
+}
+
+#[test]
+fn nodes_are_named_by_their_pods_or_machines() {
+    let mut seen = changing();
+    let places = [(Some("berth-0"), "a"), (None, "b"), (None, "a"), (Some("berth-3"), "a")];
+    for (member, (pod, machine)) in seen.cluster.members.iter_mut().zip(places) {
+        (member.pod, member.machine) = (pod.map(str::to_owned), Some(machine.to_owned()));
+    }
+    seen.cluster.members[2].answered = false;
+    let finding = berth_shared::views::finding::Code::DiskFull.finding("it is full");
+    let later = Finding { code: "later".to_owned(), runbook: "later.md".to_owned(), ..finding.clone() };
+    seen.cluster.findings = Some(vec![finding.clone().at("n2:7400"), finding.at("n3:7400"), later]);
+    let text = show(&seen, PLAIN);
+    for part in [
+        "0000000000000001  berth-0  n1:7400  leaving",
+        "catch-up        berth-3  for 7 s",
+        "berth-0: Copying shard 0 to berth-3",
+        "  - node berth-0 to leave",
+        "  - an answer from node 0000000000000003 at n3:7400",
+        "warning disk-full (berth runbook disk-full)\n    - b: it is full\n    - n3:7400: it is full\n",
+        "warning later (later.md)",
+    ] {
+        assert!(text.contains(part), "{part}: {text}");
+    }
+
+    seen.cluster.members[3].pod = Some("berth-0".to_owned());
+    assert!(show(&seen, PLAIN).contains("  - node berth-0 (n1:7400) to leave"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_check_keeps_its_time_limit() {
+    let seams = Seams::simulated(1);
+    let late = || Error::Late { address: "a:1".parse().unwrap(), limit: ANSWER_MAX };
+    for (seconds, answers, expected) in [(0, true, 3), (4, true, 10), (10, false, 10)] {
+        let look = async |_| {
+            seams.spawner.sleep(Duration::from_secs(seconds)).await;
+            if answers { Ok(without_quorum()) } else { Err(late()) }
+        };
+        let began = seams.clock.now();
+        assert_eq!(look_until_served(&seams, look).await.is_ok(), answers);
+        assert_eq!(seams.clock.now().since(began).as_secs(), expected);
+    }
 }

@@ -9,6 +9,7 @@ use berth_shared::views::finding::Code;
 use berth_shared::views::report::NodeState;
 use berth_shared::views::split_view::SplitsView;
 
+use super::names::{of_address, of_node};
 use super::{Seen, is_placed};
 
 /// Maximum number of names in a list; the rest are counted.
@@ -32,7 +33,7 @@ pub(super) fn waiting(seen: &Seen) -> Vec<String> {
     if is_restoring && seen.cluster.system.as_ref().is_some_and(|system| system.owner.is_some()) {
         found.push("the restore from the archive: a shard serves once it is restored".to_owned());
         let silent = seen.cluster.members.iter().filter(|member| !member.answered);
-        found.extend(silent.map(|member| format!("an answer from {}", member.address)));
+        found.extend(silent.map(|member| format!("an answer from {}", of_address(seen, &member.address))));
         return found;
     }
     let without_owner = names(seen, |group| group.owner.is_none() && !seen.cluster.has_lost_quorum(group));
@@ -119,7 +120,7 @@ impl Counts {
 fn of_member(seen: &Seen, counts: &Counts, member: &MemberView) -> Option<String> {
     let Some(node) = member.id else { return Some(format!("an answer from {}", member.address)) };
     let (held, planned) = (counts.held.get(&node).copied(), counts.planned.get(&node).copied());
-    let held = held.unwrap_or(0);
+    let (name, held) = (of_node(seen, node), held.unwrap_or(0));
     if let Some(since) = &member.suspected_since {
         let ago = seen.since(Some(since)).map_or_else(String::new, |ago| format!(", silent for {}", brief(ago)));
         let then = match held {
@@ -130,30 +131,30 @@ fn of_member(seen: &Seen, counts: &Counts, member: &MemberView) -> Option<String
             }
             held => format!("if it stays silent, other nodes will take over its {}", counted(held, "replica")),
         };
-        return Some(format!("a heartbeat from node {node}{ago}; {then}"));
+        return Some(format!("a heartbeat from node {name}{ago}; {then}"));
     }
     if !member.answered {
-        return Some(format!("an answer from node {node} at {}", member.address));
+        return Some(format!("an answer from node {name} at {}", member.address));
     }
     match (member.state?, held) {
-        (NodeState::Leaving, 0) => Some(format!("node {node} to exit: it is leaving, and holds no replicas")),
+        (NodeState::Leaving, 0) => Some(format!("node {name} to exit: it is leaving, and holds no replicas")),
         (NodeState::Leaving, held) if planned == Some(held) => {
-            Some(format!("node {node} to leave: no plan moves its {} away yet", counted(held, "replica")))
+            Some(format!("node {name} to leave: no plan moves its {} away yet", counted(held, "replica")))
         }
         (NodeState::Leaving, held) => {
-            Some(format!("node {node} to leave: {} to move away from it", counted(held, "replica")))
+            Some(format!("node {name} to leave: {} to move away from it", counted(held, "replica")))
         }
         (NodeState::Joining, held) => Some(match planned {
-            None => format!("node {node} to be included in a plan"),
-            Some(planned) => format!("node {node} to join: it has {held} of {}", counted(planned, "planned replica")),
+            None => format!("node {name} to be included in a plan"),
+            Some(planned) => format!("node {name} to join: it has {held} of {}", counted(planned, "planned replica")),
         }),
         (NodeState::Recovering, _) if cannot_run_kinds(seen, member) => {
-            Some(format!("node {node} to be able to run the deployed kinds"))
+            Some(format!("node {name} to be able to run the deployed kinds"))
         }
-        (NodeState::Recovering, _) => Some(format!("node {node} to catch up with its owners")),
+        (NodeState::Recovering, _) => Some(format!("node {name} to catch up with its owners")),
         (NodeState::Ready, _) => {
             let known = member.plan_epoch.filter(|known| *known < seen.cluster.plan_epoch)?;
-            Some(format!("node {node} to learn of plan {}: it knows plan {known}", seen.cluster.plan_epoch))
+            Some(format!("node {name} to learn of plan {}: it knows plan {known}", seen.cluster.plan_epoch))
         }
     }
 }

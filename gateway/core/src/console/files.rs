@@ -5,7 +5,7 @@ use bytes::Bytes;
 use http::Response;
 use http::header::{CONTENT_TYPE, HeaderValue};
 
-use super::unknown_path;
+use super::{runbooks, unknown_path};
 use crate::api::Body;
 use crate::operations::problem::Problem;
 
@@ -55,6 +55,7 @@ const PAGES: &[(&str, &str)] = embed!(
         "kinds.js",
         "local-nodes.js",
         "main.js",
+        "markdown.js",
         "messages.js",
         "notices.js",
         "past.js",
@@ -64,6 +65,8 @@ const PAGES: &[(&str, &str)] = embed!(
         "rates.js",
         "removal.js",
         "routes.js",
+        "runbook.css",
+        "runbook.js",
         "scripts.js",
         "sign-in.js",
         "style.css",
@@ -125,6 +128,7 @@ pub(super) fn answer(path: &str) -> Result<Response<Body>, Problem> {
     let media_type = match name.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",
+        Some("md") => "text/markdown; charset=utf-8",
         Some("svg") => "image/svg+xml",
         _ => "text/javascript; charset=utf-8",
     };
@@ -134,10 +138,11 @@ pub(super) fn answer(path: &str) -> Result<Response<Body>, Problem> {
 }
 
 fn find(path: &str) -> Option<(&'static str, &'static str)> {
-    let (files, name) = match path.strip_prefix("client/") {
-        Some(name) => (CLIENT, name),
-        None if path.is_empty() => (PAGES, "index.html"),
-        None => (PAGES, path),
+    let (files, name) = match path.split_once('/') {
+        Some(("client", name)) => (CLIENT, name),
+        Some(("runbooks", name)) => (runbooks::PAGES, name),
+        _ if path.is_empty() => (PAGES, "index.html"),
+        _ => (PAGES, path),
     };
     files.iter().copied().find(|(known, _)| *known == name)
 }

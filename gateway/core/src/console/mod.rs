@@ -12,6 +12,7 @@ mod messages;
 mod overview;
 mod pending;
 mod placement;
+pub(crate) mod runbooks;
 mod view_as;
 
 use std::sync::Arc;
