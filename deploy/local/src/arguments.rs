@@ -30,7 +30,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "FILE", requires = "kinds")]
     pub(crate) types: Option<PathBuf>,
     /// Folder for the data, with a subfolder for each node.
-    #[arg(long, value_name = "DIR", default_value = "data")]
+    #[arg(long, value_name = "DIR", default_value = crate::nearby::DATA)]
     pub(crate) data: PathBuf,
     /// Keep data in a temporary folder that is removed at the end.
     #[arg(long, conflicts_with = "data")]

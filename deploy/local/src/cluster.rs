@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::arguments::Arguments;
 use crate::listen::{self, Listen};
+use crate::nearby::{Addresses, Note};
 use crate::nodes::{Nodes, Number};
 use crate::settings::Settings;
 use crate::starting;
@@ -194,6 +195,15 @@ impl Cluster {
     /// The address of the gateway's admin port.
     pub(crate) fn admin_url(&self, options: &Options) -> String {
         url_of(&options.settings.gateway.admin_tls, self.gateway.admin_address())
+    }
+
+    /// Tells the commands in the project's folder where this cluster is, until the note is dropped.
+    pub(crate) fn note_addresses(&self, options: &Options, data: &Path) -> Option<Note> {
+        let addresses = Addresses { url: self.url(options), admin_url: self.admin_url(options) };
+        Note::write(data, &addresses).unwrap_or_else(|error| {
+            options.warn(&format!("cannot note the addresses in {}, so commands need --url: {error}", data.display()));
+            None
+        })
     }
 
     /// Resolves once the nodes follow a step of the wall clock, and have run the timers that it has made due.

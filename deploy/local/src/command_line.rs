@@ -8,6 +8,7 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
 use crate::arguments::Arguments;
+use crate::nearby::{self, Addresses};
 use crate::typescript::{deploy, history, project, testing};
 use crate::{
     archive, calls, entities, init, k6, nodes, output, overview, penalties, recover, secure, split, status, types,
@@ -42,6 +43,7 @@ pub(crate) enum Command {
     Types(types::Arguments),
     K6(k6::Arguments),
     Status(status::Arguments),
+    Runbook(crate::runbook::Arguments),
     Logs(crate::logs::Arguments),
     Node(nodes::command::Arguments),
     Split(split::Arguments),
@@ -62,7 +64,9 @@ pub(crate) enum Command {
 
 impl CommandLine {
     pub(crate) fn of_process() -> Result<Self, clap::Error> {
-        let matches = Self::command().mut_subcommands(with_variables).try_get_matches()?;
+        let cluster = std::env::current_dir().ok().and_then(|folder| nearby::find(&folder));
+        let matches =
+            Self::command().mut_subcommands(|command| with_defaults(command, cluster.as_ref())).try_get_matches()?;
         check_paths(&matches).map_err(|error| clap::Error::raw(ErrorKind::ValueValidation, format!("{error}\n")))?;
         Self::from_arg_matches(&matches)
     }
@@ -76,21 +80,24 @@ impl CommandLine {
     }
 }
 
-/// Takes the defaults of a subcommand's connection from the environment. A credential for one port never goes to the other.
-fn with_variables(command: clap::Command) -> clap::Command {
+/// Takes the defaults of a subcommand's connection from the environment, and else from the project's running `cluster`. A
+/// credential for one port never goes to the other.
+fn with_defaults(command: clap::Command, cluster: Option<&Addresses>) -> clap::Command {
     let [url, token_file, admin_url, admin_token_file, ca_file] = config::CLIENT_VARIABLES;
-    let (url, token_file) =
-        if PUBLIC.contains(&command.get_name()) { (url, token_file) } else { (admin_url, admin_token_file) };
-    command.mut_subcommands(with_variables).mut_args(|option| {
-        let variable = match option.get_id().as_str() {
-            "address" => url,
-            "token_file" => token_file,
-            "ca_file" => ca_file,
+    let (url, token_file, address) = match PUBLIC.contains(&command.get_name()) {
+        true => (url, token_file, cluster.map(|cluster| &cluster.url)),
+        false => (admin_url, admin_token_file, cluster.map(|cluster| &cluster.admin_url)),
+    };
+    command.mut_subcommands(|command| with_defaults(command, cluster)).mut_args(|option| {
+        let (variable, otherwise) = match option.get_id().as_str() {
+            "address" => (url, address.cloned()),
+            "token_file" => (token_file, None),
+            "ca_file" => (ca_file, None),
             _ => return option,
         };
         let help = format!("{} [variable: {variable}]", option.get_help().map(ToString::to_string).unwrap_or_default());
         let value = std::env::var(variable).ok().map(|value| value.trim().to_owned());
-        match value.filter(|value| !value.is_empty()) {
+        match value.filter(|value| !value.is_empty()).or(otherwise) {
             Some(value) => option.help(help).default_value(&*value.leak()),
             None => option.help(help),
         }

@@ -19,6 +19,7 @@ mod known_kinds;
 mod listen;
 mod logs;
 mod names;
+mod nearby;
 mod nodes;
 mod output;
 mod overview;
@@ -26,6 +27,7 @@ mod penalties;
 mod recover;
 mod rehearse;
 mod replay;
+mod runbook;
 mod secure;
 mod settings;
 mod site;
@@ -171,6 +173,7 @@ fn run(
             Command::Entities(command) => runtime.block_on(entities::run(command)).map(|()| ExitCode::SUCCESS),
             Command::Completions { shell } => command_line::print_completions(*shell).map(|()| ExitCode::SUCCESS),
             Command::Status(arguments) => runtime.block_on(status::run(arguments)),
+            Command::Runbook(arguments) => runbook::run(arguments).map(|()| ExitCode::SUCCESS),
             Command::Logs(arguments) => runtime.block_on(logs::run(arguments)).map(|()| ExitCode::SUCCESS),
             Command::Node(arguments) => runtime.block_on(nodes::command::run(arguments)).map(|()| ExitCode::SUCCESS),
             Command::Split(arguments) => runtime.block_on(split::run(arguments)),
@@ -268,6 +271,7 @@ async fn serve(
     drop(start);
     let Some(Some(mut cluster)) = started.transpose()? else { return Ok(()) };
     let site = site.map(|site| site.serve(&cluster.url(&options), &seams)).transpose()?;
+    let note = cluster.note_addresses(&options, data);
     let running = async {
         // A start may succeed although it was given up, and its signal does not come again.
         if given_up.is_cancelled() {
@@ -284,6 +288,7 @@ async fn serve(
         }
     };
     unless(stop.asked(), running).await;
+    drop(note);
     stop.ignore_repeats(&seams).await;
     say("stopping; press Ctrl-C again to exit without waiting for running requests and calls");
     let Some(stopped) = unless(stop.asked(), cluster.shutdown()).await else { return Ok(()) };

@@ -1,10 +1,11 @@
-//! The commands `call`, `get`, `history`, `find` and `completions`, and the variables for their options.
+//! The commands `call`, `get`, `history`, `find`, `runbook` and `completions`, and the defaults of their options.
 
 use std::process::Command;
 
+use berth_testkit::process::command;
 use serde_json::{Value, json};
 
-use crate::program::{Local, printed, refused};
+use crate::program::{Local, eventually, printed, refused};
 
 async fn at_shared(words: &[&str]) -> String {
     printed(&[words, &["--url", &Local::shared().await.greeting.url]].concat()).await
@@ -71,6 +72,35 @@ async fn each_port_has_its_own_variables() {
     assert!(run(&["status"], "BERTH_TOKEN_FILE").status.success());
     assert!(String::from_utf8_lossy(&run(&["status"], "BERTH_ADMIN_TOKEN_FILE").stderr).contains("/no/such/key"));
     assert!(String::from_utf8_lossy(&run(&["find", "cart"], "BERTH_TOKEN_FILE").stderr).contains("/no/such/key"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands_find_the_cluster_of_their_project() {
+    let project = tempfile::tempdir().unwrap();
+    let local = Local::start(&["--nodes", "1", "--data", project.path().join("data").to_str().unwrap()]).await;
+    let (url, admin) = (local.greeting.url.clone(), local.greeting.admin.clone());
+    let run = |words: &[&str], variables: &[(&str, &str)]| {
+        let mut command = command(env!("CARGO_BIN_EXE_berth"));
+        let inside = command.current_dir(project.path().join("data/node-1")).envs(variables.iter().copied());
+        String::from_utf8(inside.args(words).output().unwrap().stdout).unwrap()
+    };
+    // The help shows where a command would go, and asks no cluster of the developer's.
+    assert!(run(&["call", "--help"], &[]).contains(&format!("[default: {url}]")));
+    assert!(run(&["node", "add", "--help"], &[]).contains(&format!("[default: {admin}]")));
+    assert!(run(&["node"], &[]).starts_with("node-1 "));
+    assert!(run(&["status", "--help"], &[("BERTH_ADMIN_URL", "http://a:1")]).contains("[default: http://a:1]"));
+
+    local.kill();
+    assert!(project.path().join("data/addresses.json").exists());
+    let is_forgotten = || run(&["call", "--help"], &[]).contains("[default: http://127.0.0.1:8080]");
+    eventually(async || is_forgotten().then_some(()).ok_or_else(|| "the dead cluster is found".to_owned())).await;
+}
+
+#[tokio::test]
+async fn a_runbook_needs_no_cluster() {
+    let text = printed(&["runbook", "node-gives-way"]).await;
+    assert!(text.starts_with("## A node gives way\n") && text.ends_with("unreachable.md#a-node-gives-way"), "{text}");
+    assert!(refused(&["runbook", "disk-ful"]).await.1.contains("no finding \"disk-ful\""));
 }
 
 #[tokio::test]
