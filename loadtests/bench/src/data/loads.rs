@@ -52,8 +52,13 @@ impl Load {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
-    pub(super) fn runs_on_postgres(self) -> bool {
-        matches!(self, Self::Reads | Self::Counters | Self::Hot | Self::New | Self::Many)
+    /// The load that does the same on PostgreSQL.
+    pub(super) fn on_postgres(self) -> Option<Self> {
+        match self {
+            Self::Reads | Self::Counters | Self::Hot | Self::New | Self::Many => Some(self),
+            Self::Script => Some(Self::Counters),
+            Self::Large | Self::Documents | Self::Cold => None,
+        }
     }
 
     /// The load with whose processor time this one's is compared.

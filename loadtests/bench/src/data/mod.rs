@@ -18,7 +18,7 @@ use crate::postgres::Database;
 use crate::processes::{Berth, Programs};
 use crate::{Options, Postgres, wrk};
 pub(crate) use loads::{Load, large_document};
-use table::{Row, Run};
+use table::{Rival, Row, Run};
 
 /// The clusters, and the stages of each. The loads of a stage take turns. A node that takes scripts has no kinds in Rust.
 const CLUSTERS: [&[&[Load]]; 4] = [
@@ -107,10 +107,7 @@ impl Bench<'_> {
                     match (turn, self.rows[place].load) {
                         (Turn::Berth(_), Load::Many) if round > 1 => {}
                         (Turn::Berth(build), _) => self.run_berth(build, &clusters[build], place)?,
-                        (Turn::Postgres(set_up), load) if load.runs_on_postgres() => {
-                            self.run_postgres(set_up, place)?;
-                        }
-                        _ => {}
+                        (Turn::Postgres(set_up), _) => self.run_postgres(set_up, place)?,
                     }
                 }
             }
@@ -128,7 +125,7 @@ impl Bench<'_> {
             load.fill(options, port)?;
         }
         let counters = match load {
-            Load::Reads | Load::Counters => ("bench", options.counters),
+            Load::Reads | Load::Counters | Load::Script => ("bench", options.counters),
             Load::Many => ("many", options.many),
             _ => return Ok(()),
         };
@@ -158,14 +155,16 @@ impl Bench<'_> {
 
     fn run_postgres(&mut self, set_up: usize, place: usize) -> Result<()> {
         let Row { load, connections, .. } = self.rows[place];
-        let measured = self.run(load, self.postgres[set_up].port, connections, self.options.seconds)?;
+        let Some(same) = load.on_postgres() else { return Ok(()) };
+        let measured = self.run(same, self.postgres[set_up].port, connections, self.options.seconds)?;
         println!(
             "{:<9} {connections:>3} on {:<18} {measured}",
             load.name(),
             ["PostgreSQL", "three PostgreSQL"][set_up]
         );
         self.rows[place].errors += measured.errors;
-        self.rows[place].postgres[set_up].push(measured.requests_per_second);
+        self.rows[place].postgres[set_up]
+            .push(Rival { rate: measured.requests_per_second, p99_micros: measured.p99_micros });
         crate::pause(Duration::from_millis(500));
         Ok(())
     }
