@@ -17,7 +17,7 @@ Command = tuple[str, str]
 
 
 def add(
-    cluster: Cluster,
+    cluster: Client,
     commands: Iterator[Command],
     connections: int,
     answered: Callable[[Command, bytes], None] = lambda *_: None,

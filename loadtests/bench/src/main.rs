@@ -6,6 +6,7 @@
 //! and `--relatives` the cost of `run` and of development.
 #![allow(clippy::disallowed_methods, reason = "a tool that measures the real machine; nothing of it is simulated")]
 
+mod arrivals;
 mod batches;
 mod builds;
 mod client;
@@ -46,7 +47,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Clone, Debug, Parser)]
 #[command(about = "Measures Berth against a service on PostgreSQL and a constant axum handler, with wrk")]
-#[command(group = clap::ArgGroup::new("two_builds").args(["data", "orders", "cores"]))]
+#[command(group = clap::ArgGroup::new("two_builds").args(["data", "families", "orders", "cores"]))]
 struct Options {
     #[command(subcommand)]
     part: Option<Role>,
@@ -68,7 +69,7 @@ struct Options {
     /// With --race: counters that are created to measure the memory per entity.
     #[arg(long, requires = "race", default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1..=90_000))]
     entities: u32,
-    /// Compare a command that changes three entities with one that changes one, and with the same transaction on PostgreSQL.
+    /// Compare a command that changes three entities with one that changes one, and with PostgreSQL alone and with two standbys.
     #[arg(long, conflicts_with_all = ["cost", "race", "counters", "hand_offs", "cases", "profile"])]
     families: bool,
     /// With --families: numbers of tenants over which the commands are spread. Every case is measured with each of them.
@@ -147,7 +148,7 @@ struct Options {
     /// Folder with the programs of node and gateway. If it is not given, they are built first, with the profile of this program.
     #[arg(long)]
     programs: Option<PathBuf>,
-    /// With --data, --orders or --cores: the folder of a second build, which takes turns with that of --programs. Its ports are 100 higher.
+    /// With --data, --families, --orders or --cores: the folder of a second build, which takes turns with that of --programs. Its ports are 100 higher.
     #[arg(long, requires_all = ["programs", "two_builds"], value_name = "FOLDER")]
     beside: Option<PathBuf>,
     /// A variable for the nodes, such as BERTH_CONSENSUS_THREADS=1. May be repeated.
@@ -170,6 +171,8 @@ enum Role {
     Constant { port: u16 },
     /// Serves counters and issues from the PostgreSQL at port `database`. Started by the benchmark.
     Postgres { port: u16, database: u16 },
+    /// Sends writes at random moments, and prints their figures. Started by `loadtests/measure/compare_builds.py`.
+    Arrivals(arrivals::Arrivals),
 }
 
 fn main() -> ExitCode {
@@ -177,6 +180,7 @@ fn main() -> ExitCode {
     let result = match options.part {
         Some(Role::Constant { port }) => constant::serve(port).map(|()| true),
         Some(Role::Postgres { port, database }) => postgres::serve(port, database).map(|()| true),
+        Some(Role::Arrivals(arrivals)) => arrivals.send().map(|()| true),
         None if options.cost => cost::measure(&options),
         None if options.race => check(&options).and_then(|()| race::measure(&options)),
         None if options.families => check(&options).and_then(|()| families::measure(&options)),

@@ -2,7 +2,7 @@
 //! signed-in users and three copies of the data. Afterwards, both stores must meet the consistency conditions.
 
 mod conditions;
-mod population;
+pub(crate) mod population;
 mod project;
 pub(crate) mod relatives;
 mod stores;

@@ -25,7 +25,7 @@ pub(super) struct Population {
 }
 
 /// SplitMix64.
-pub(super) struct Dice(pub(super) u64);
+pub(crate) struct Dice(pub(crate) u64);
 
 impl Population {
     pub(super) fn new(warehouses: u32, items: u32) -> Self {
@@ -85,7 +85,7 @@ pub(super) fn joined(one: &Value, other: &Value) -> Value {
 }
 
 impl Dice {
-    pub(super) fn within(&mut self, range: RangeInclusive<u32>) -> u32 {
+    pub(crate) fn within(&mut self, range: RangeInclusive<u32>) -> u32 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
