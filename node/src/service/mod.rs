@@ -85,8 +85,8 @@ use past::PastRead;
 use presence::Rooms;
 use relay::Relay;
 
-/// Limit on the large bodies that are checked at once, which leaves threads for reads of the store.
-pub const DECODERS_MAX: usize = 16;
+/// Limit on the large bodies that are checked at once. Each takes a thread, for which the allocator keeps memory.
+pub const DECODERS_MAX: usize = 8;
 /// Limit on events per page.
 const EVENTS_MAX: u32 = 1000;
 /// Limit on the wait of a long poll.

@@ -2,6 +2,7 @@
 //! that a whole cluster can run in one deterministic simulation. `clippy.toml` bans the direct calls.
 
 mod accepted;
+mod blocking;
 pub mod clock;
 pub mod direct;
 pub mod dns;

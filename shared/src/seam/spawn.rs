@@ -9,7 +9,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use super::{direct, simulation};
+use super::{blocking, direct, simulation};
 
 /// Runs tasks and blocking work.
 #[derive(Clone, Copy, Debug)]
@@ -95,7 +95,10 @@ impl Spawner {
             }
             Self::Threads | Self::On(_) => {
                 let (sender, result) = oneshot::channel();
-                start_blocking(Box::new(move || drop(sender.send(catch_unwind(AssertUnwindSafe(work))))));
+                blocking::start(Box::new(move || {
+                    let result = catch_unwind(AssertUnwindSafe(work));
+                    Box::new(move || drop(sender.send(result)))
+                }));
                 finish_blocking(result).await
             }
         }
@@ -111,11 +114,12 @@ impl Spawner {
             return self.blocking(work).await;
         }
         let (sender, result) = oneshot::channel();
-        let work = move || {
+        blocking::start(Box::new(move || {
             let result = catch_unwind(AssertUnwindSafe(work));
+            // The tasks that go on here may take long, so this is part of the job.
             direct::after_blocking(|| drop(sender.send(result)));
-        };
-        start_blocking(Box::new(work));
+            Box::new(|| {})
+        }));
         finish_blocking(result).await
     }
 
@@ -147,12 +151,6 @@ impl Spawner {
     pub async fn timeout<F: Future>(self, duration: Duration, future: F) -> Option<F::Output> {
         tokio::time::timeout(duration, future).await.ok()
     }
-}
-
-/// Not generic, so that tokio's code for blocking tasks is compiled once.
-#[expect(clippy::disallowed_methods, reason = "this is the seam")]
-fn start_blocking(work: Box<dyn FnOnce() + Send>) {
-    drop(tokio::task::spawn_blocking(work));
 }
 
 async fn finish_blocking<T>(result: oneshot::Receiver<std::thread::Result<T>>) -> T {
