@@ -58,7 +58,7 @@ pub struct ScriptCommand {
     pub name: &'static str,
     /// JSON.
     pub body: Arc<str>,
-    /// False if the parts of libraries' schemas were left to the script, as they are for a client.
+    /// False if the parts of libraries' schemas were left to the script, as they are for an unusual body of a client.
     pub(super) is_checked: bool,
 }
 
@@ -331,7 +331,10 @@ impl Kind for ScriptKind {
     fn decode_request(&self, command: &str, body: &[u8]) -> Result<Command, CommandError> {
         match self.schemas.requests.get_key_value(command) {
             Some((name, schema)) => {
-                Ok(ScriptCommand { is_checked: false, ..self.decode_with(name, schema, body)? }.erased())
+                let decoded = self.decode_with(name, schema, body)?;
+                // Most bodies fit the whole schema, and the script can then often do without its library.
+                let is_checked = self.schemas.commands.get(name).is_some_and(|whole| whole.surely_fits(&decoded.body));
+                Ok(ScriptCommand { is_checked, ..decoded }.erased())
             }
             None => self.decode(command, body),
         }

@@ -43,6 +43,25 @@ fn the_library_judges_a_clients_body() {
 }
 
 #[test]
+fn zod_judges_only_the_bodies_that_it_might_refuse_or_change() {
+    let zod = "function small() {
+        const like = (def, it) => ({ '~standard': { ...it['~standard'], vendor: 'zod' }, _zod: { def } });
+        const json = () => ({ type: 'object', properties: { n: { type: 'number', maximum: 5 } }, required: ['n'] });
+        const judge = ({ n }) => (n <= 5 ? { n: -n } : new Error('too large'));
+        return like({ type: 'object', shape: { n: like({ type: 'number' }, word()) } }, library(json, judge));
+    }";
+    let source = kind_with("(_, body) => ({ reply: body })", "commands: { go: small() }") + LIBRARY + zod;
+    let mut session = session(PATIENT, &source);
+
+    // Unlike zod, this one negates the number, which shows whether it has run.
+    assert_eq!(go(&mut session, json!({ "n": 5 })).unwrap()["reply"], json!({ "n": 5 }));
+    assert_eq!(go(&mut session, json!({ "n": 5, "more": 1 })).unwrap()["reply"], json!({ "n": -5 }));
+    for body in [json!({ "n": 6 }), json!({})] {
+        assert_eq!(go(&mut session, body).unwrap()["refusals"][0]["violations"][0]["detail"], "too large");
+    }
+}
+
+#[test]
 fn a_refused_message_rejects_its_sender() {
     let send =
         "(_, { n }) => ({ ...set(n), messages: [{ kind: 'a', id: 'y', command: 'go', body: { n: n.slice(1) } }] })";
