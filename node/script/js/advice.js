@@ -10,8 +10,8 @@ export function noteRejection() {
   if (native.isDevelopment) rejectedAt = new Error().stack ?? null;
 }
 
-/** @type {(instead?: string | null) => string | null} Returns what it has forgotten. */
-export function forgetRejection(instead = null) {
+/** @type {(instead: string | null) => string | null} Returns what it has forgotten. */
+export function forgetRejection(instead) {
   const before = rejectedAt;
   rejectedAt = instead;
   return before;

@@ -1,7 +1,7 @@
 // The module "berth/definition": collects the kinds, checks their functions, and describes them as data. Rust checks the data.
 
 import { convertSchemas, noteLibraries } from "berth/judging";
-import { Mistake, checkMembers, isStandard, native, parse, placeOf, write } from "berth/shared";
+import { Mistake, checkMembers, isStandard, members, native, parse, placeOf, write } from "berth/shared";
 
 const REQUIRED = ["name", "state", "initial", "commands", "events", "decide", "evolve"];
 const FUNCTIONS = ["decide", "evolve", "due", "expiresAt", "deletable", "migrate"];
@@ -12,9 +12,9 @@ const OPTIONAL = [
 ];
 /** The members of the elements of lists. */
 const ELEMENTS = {
-  indexes: ["name", "on", "with"],
-  unique: ["field", "claimedFrom", "answer"],
-  start: ["id", "command", "body"],
+  indexes: members("name", "on", "with"),
+  unique: members("field", "claimedFrom", "answer"),
+  start: members("id", "command", "body"),
 };
 
 /** The keywords whose values have schemas, by their names or places. */
@@ -47,20 +47,20 @@ export function define(definition) {
 }
 
 function add(definition, place) {
-  checkMembers(definition, [...REQUIRED, ...OPTIONAL], "a kind");
+  checkMembers(definition, members(...REQUIRED, ...OPTIONAL), "a kind");
   const { name, migrate } = definition;
   if (typeof name !== "string") throw new Mistake("a kind needs a name");
   const missing = REQUIRED.find((member) => definition[member] === undefined);
   if (missing !== undefined) throw new Mistake(`the kind ${name} needs the member ${missing}`);
-  for (const [list, members] of Object.entries(ELEMENTS)) {
+  for (const [list, known] of Object.entries(ELEMENTS)) {
     const elements = Array.isArray(definition[list]) ? definition[list] : [];
-    for (const element of elements) checkMembers(element, members, `an element of ${list} of the kind ${name}`);
+    for (const element of elements) checkMembers(element, known, `an element of ${list} of the kind ${name}`);
   }
   if (!native.isUniform && Array.isArray(definition.indexes) && definition.indexes.some((it) => "name" in it)) {
     throw new Mistake(`an index of the kind ${name} has a name`);
   }
   if (definition.retention !== undefined)
-    checkMembers(definition.retention, ["for", "last"], `the retention of ${name}`);
+    checkMembers(definition.retention, members("for", "last"), `the retention of ${name}`);
   const { broadcasts = {} } = definition;
   if (typeof broadcasts !== "object" || broadcasts === null || Array.isArray(broadcasts)) {
     throw new Mistake(`broadcasts of the kind ${name} must be an object with a schema for each broadcast`);

@@ -69,36 +69,42 @@ class Large {
 }
 
 /** @type {(json: string | Text) => State} */
-export function stateOf(json) {
-  if (typeof json !== "string") return new Large(() => json);
-  return json.length < LARGE_BYTES ? json : new Large(() => native.state(json));
-}
+export const stateOf = (json) => (typeof json === "string" && json.length < LARGE_BYTES ? json : largeOf(json));
+
+/** @type {(json: string | Text) => Large} */
+const largeOf = (json) => new Large(() => (typeof json === "string" ? native.state(json) : json));
 
 /** @type {(state: State) => any} */
 export function copyOf(state) {
-  const text = typeof state === "string" ? state : state.text;
+  if (typeof state === "string") return parse(state);
+  const { text } = state;
   return typeof text === "string" ? parse(text) : draftOf(text, 0, text.bytes, text.isArray, "");
 }
 
 /**
- * Writes `value`, which was made from a copy of `state`. Returns its line of the output, and the new state.
- * @type {(state: State, value: unknown, what: string, culprit: Function) => [string, State]}
+ * Writes `value`, which an event of this type has made from a copy of `state`. Returns its line of the output, the new state, and `value`.
+ * @type {(state: State, value: unknown, type: string, culprit: Function) => [string, State, unknown]}
  */
-export function writeState(state, value, what, culprit) {
-  const text = typeof state === "string" ? state : state.text;
-  if (typeof text !== "string") {
-    try {
-      const patching = { text, batches: new Map() };
-      const patch = wellFormed(patchOf(patching, value, 0, ""));
-      text.inherited = undefined;
-      return [patch, new Large(() => following(text, patch, patching.batches))];
-    } catch (thrown) {
-      // `write` says what is wrong, and where.
-      if (thrown !== UNFIT) throw thrown;
-    }
+export function writeState(state, value, type, culprit) {
+  const patched = typeof state === "string" ? undefined : writePatch(state.text, value);
+  if (patched !== undefined) return patched;
+  const json = writePlain(value, 0, watcher) ?? write(value, `the state after ${type}`, culprit, true);
+  return [json, stateOf(json), value];
+}
+
+/** @type {(text: Text | string, value: unknown) => [string, State, unknown] | undefined} Undefined if it must be written whole. */
+function writePatch(text, value) {
+  if (typeof text === "string") return undefined;
+  try {
+    const patching = { text, batches: new Map() };
+    const patch = wellFormed(patchOf(patching, value, 0, ""));
+    text.inherited = undefined;
+    return [patch, new Large(() => following(text, patch, patching.batches)), value];
+  } catch (thrown) {
+    // `write` says what is wrong, and where.
+    if (thrown !== UNFIT) throw thrown;
+    return undefined;
   }
-  const json = write(value, what, culprit, true);
-  return [json, stateOf(json)];
 }
 
 /** @type {(before: Text, patch: string, inherited: Map<string, Batch>) => Text | string} */
@@ -426,7 +432,7 @@ function patchOf(patching, value, depth, path) {
   if (draft?.text === text && !draft.isOpen) return patchOfEntries(patching, draft, depth, path);
   if (draft !== undefined) value = open(draft);
   if (typeof value === "string" && !value.isWellFormed() && checksKeys()) throw UNFIT;
-  const plain = typeof value === "string" ? stringify(value) : writePlain(value, depth);
+  const plain = typeof value === "string" ? stringify(value) : writePlain(value, depth, watcher);
   if (plain !== undefined) return plain;
   if (!isContainer(value)) throw UNFIT;
   watcher?.(value);

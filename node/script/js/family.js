@@ -3,15 +3,28 @@
 
 import { forgetRejection } from "berth/advice";
 import { copyOf, stateOf } from "berth/drafts";
-import { pretend } from "berth/globals";
-import { Mistake, checkMembers, native, parse, stringify, write } from "berth/shared";
+import { setTime } from "berth/globals";
+import {
+  Mistake,
+  checkMembers,
+  isUniform,
+  members,
+  native,
+  parse,
+  stringify,
+  watcher,
+  write,
+  writePlain,
+} from "berth/shared";
 
-const RUN = ["kind", "id", "command", "body", "ifExists"];
-const QUERY = ["where", "limit", "descending", "after"];
+const RUN = members("kind", "id", "command", "body", "ifExists");
+const QUERY = members("where", "limit", "descending", "after");
 /** Thrown to end a decision. It is no `Error`, because recording a stack takes time. */
 const ENDED = Object.freeze(Object.create(null));
 
 /**
+ * @typedef {(name: string, argument: any) => object} Check Returns the call as the node gets it.
+ *
  * @typedef {object} Asking
  * @property {object | null} end Set once the decision's result no longer counts, even if the script catches the exception: `ENDED`,
  *   or the mistake in a call.
@@ -28,21 +41,24 @@ export function endAsking() {
   asking = null;
 }
 
-export const run = (message) => ask("run", () => checkedRun("run", message));
+export const run = (message) => ask("run", checkedRun, message);
 
-export const tryRun = (message) => ask("tryRun", () => ({ ...checkedRun("tryRun", message), isTried: true }));
+export const tryRun = (message) => ask("tryRun", checkedTry, message);
 
-export const read = (kind, id) => ask("read", () => checkedAddress("read", { kind, id }));
+export const read = (kind, id) => ask("read", checkedAddress, { kind, id });
 
 export const query = (kind, index, options = {}) =>
   ask("query", () => ({ kind, query: checkedQuery(kind, index, options) }));
 
 /** @type {(name: string, message: any) => object} */
 function checkedRun(name, message) {
-  checkMembers(message, RUN, `the argument of ${name}`);
+  checkMembers(message, RUN, name === "run" ? "the argument of run" : "the argument of tryRun");
   if (typeof message.command !== "string") throw new Mistake(`${name} needs a command`);
   return checkedAddress(name, message);
 }
+
+/** @type {(name: string, message: any) => object} */
+const checkedTry = (name, message) => ({ ...checkedRun(name, message), isTried: true });
 
 /** @type {(name: string, call: any) => object} */
 function checkedAddress(name, call) {
@@ -77,12 +93,12 @@ function checkedQuery(kind, index, options) {
 /** @type {(value: unknown) => boolean} */
 const isObject = (value) => typeof value === "object" && value !== null && !Array.isArray(value);
 
-/** @type {(name: string, make: () => object) => any} `make` returns the call. */
-function ask(name, make) {
+/** @type {(name: string, check: Check, argument?: unknown) => any} */
+function ask(name, check, argument) {
   const own = asking;
   if (own === null) throw new Mistake(`${name} works only while decide runs`);
-  const question = own.end === null ? questionOf(own, name, make) : null;
-  const wantsDraft = name === "read" && native.isUniform;
+  const question = own.end === null ? questionOf(own, name, check, argument) : null;
+  const wantsDraft = name === "read" && isUniform;
   const answer = question === null ? undefined : wait(own, question, wantsDraft);
   if (answer === undefined) {
     own.end ??= ENDED;
@@ -92,10 +108,11 @@ function ask(name, make) {
   return wantsDraft ? copyOf(stateOf(answer[0])) : parse(answer[0]);
 }
 
-/** @type {(own: Asking, name: string, make: () => object) => string | null} Null if the call is a mistake. */
-function questionOf(own, name, make) {
+/** @type {(own: Asking, name: string, check: Check, argument: unknown) => string | null} Null if the call is a mistake. */
+function questionOf(own, name, check, argument) {
   try {
-    return write(make(), `the argument of ${name}`);
+    const call = check(name, argument);
+    return writePlain(call, 0, watcher) ?? write(call, `the argument of ${name}`);
   } catch (error) {
     if (!(error instanceof Mistake)) throw error;
     own.end = error;
@@ -108,12 +125,14 @@ function questionOf(own, name, make) {
  * @type {(own: Asking, question: string, wantsDraft: boolean) => [any, boolean] | undefined}
  */
 function wait(own, question, wantsDraft) {
-  const rejectedAt = forgetRejection();
+  const rejectedAt = forgetRejection(null);
+  const time = setTime(null);
   asking = null;
   try {
-    return pretend(null, () => native.ask(question, wantsDraft));
+    return native.ask(question, wantsDraft);
   } finally {
     asking = own;
+    setTime(time);
     forgetRejection(rejectedAt);
   }
 }

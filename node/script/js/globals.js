@@ -2,13 +2,16 @@
 // get the time 0 and a fixed sequence. Some also read them later without need, which `timeless` allows.
 
 import { withTextParsed } from "berth/parsing";
-import { native, parse, stringify, warn } from "berth/shared";
+import { isStrict, native, parse, stringify, warn } from "berth/shared";
 
 /** @type {number | null} The time of the decision that is running. */
 let decidedAt = null;
 
+/** @type {(now: number | null) => number | null} Returns the earlier time. */
 export function setTime(now) {
+  const before = decidedAt;
   decidedAt = now;
+  return before;
 }
 
 /** Deployments of release 0.2.0 have no clock then. */
@@ -59,23 +62,26 @@ export function throwRefusal() {
 }
 
 /**
+ * @template Result
+ * @typedef {(input: any) => Result} Work
+ */
+/**
+ * @template Result
+ * @typedef {(result: Result) => unknown} TextOf
+ */
+
+/**
  * Runs a function other than `decide` with a fixed clock and fixed random numbers, so that a replay or another node gets the same
  * result. If it reads one of them, it runs again with another, and must give the same text. `time` is that of its command, if there
- * is one, and serves only for a warning.
- * @type {<Result>(time: number | null, work: () => Result, textOf?: (result: Result) => unknown) => Result}
+ * is one, and serves only for a warning. `work` gets `input`, which saves a frequent caller from making a closure.
+ * @type {<Result>(time: number | null, work: Work<Result>, input?: unknown, textOf?: TextOf<Result>) => Result}
  */
-export function timeless(time, work, textOf = String) {
-  if (!native.isStrict) return work();
+export function timeless(time, work, input, textOf) {
+  if (!isStrict) return work(input);
   reading = drawing = null;
   try {
-    const result = runAt(EARLY, false, work);
-    if (reading === null && drawing === null) return result;
-    isRepeating = true;
-    const isSameAt = (/** @type {number} */ other, mirrors = false) =>
-      textOf(runAt(other, mirrors, work)) === textOf(result);
-    refuseUnless(reading, () => isSameAt(LATE));
-    refuseUnless(drawing, () => isSameAt(EARLY, true));
-    if (native.isDevelopment && time !== null) warnUnless(reading, () => isSameAt(time));
+    const result = runAt(EARLY, false, work, input);
+    if (reading !== null || drawing !== null) repeat(time, work, input, textOf ?? String, result);
     return result;
   } finally {
     shown = null;
@@ -83,12 +89,22 @@ export function timeless(time, work, textOf = String) {
   }
 }
 
-/** @type {<Result>(time: number, mirrors: boolean, work: () => Result) => Result} */
-function runAt(time, mirrors, work) {
+/** @type {<Result>(time: number | null, work: Work<Result>, input: unknown, textOf: TextOf<Result>, result: Result) => void} */
+function repeat(time, work, input, textOf, result) {
+  isRepeating = true;
+  const isSameAt = (/** @type {number} */ other, mirrors = false) =>
+    textOf(runAt(other, mirrors, work, input)) === textOf(result);
+  refuseUnless(reading, () => isSameAt(LATE));
+  refuseUnless(drawing, () => isSameAt(EARLY, true));
+  if (native.isDevelopment && time !== null) warnUnless(reading, () => isSameAt(time));
+}
+
+/** @type {<Result>(time: number, mirrors: boolean, work: Work<Result>, input: unknown) => Result} */
+function runAt(time, mirrors, work, input) {
   shown = time;
   draws = 0;
   isMirrored = mirrors;
-  return work();
+  return work(input);
 }
 
 /** @type {(use: Error | null, isSame: () => boolean) => void} */

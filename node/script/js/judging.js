@@ -6,6 +6,7 @@ import { lazily } from "berth/sealing";
 import { isFinal } from "berth/shapes";
 import { Mistake, hasLibrary, lookupIn, native, parse, stringify } from "berth/shared";
 
+const { hasOwn } = Object;
 /** @type {Map<string, any>} Those kinds, by name. */
 const judged = new Map();
 const judgedKind = lookupIn(judged);
@@ -37,9 +38,9 @@ export const convertSchemas = (kind) => (noteLibraries(kind) ? standard().conver
  * @type {(kind: string, command: string, body: unknown, isChecked?: boolean) => Judged | undefined}
  * @typedef {ReturnType<typeof import("berth/standard").judge>} Judged
  */
-export function judgeBody(kind, command, body, isChecked = false) {
+export function judgeBody(kind, command, body, isChecked) {
   const commands = judgedKind(kind)?.commands;
-  if (commands === undefined || !Object.hasOwn(commands, command)) return undefined;
+  if (commands === undefined || !hasOwn(commands, command)) return undefined;
   return isChecked && isFinal(commands[command], body) ? undefined : standard().judge(commands[command], body);
 }
 
@@ -59,12 +60,13 @@ export function refusedMessage(messages) {
 
 /**
  * Checks all that a decision has made against the libraries' refinements. `evolved` is the value that its last `evolve` has returned.
- * @type {(kind: any, decider: Function, decision: any, states: { before: State, after: State, evolved: unknown }) => void}
+ * @type {(kind: any, decider: Function, decision: any, before: State, after: State, evolved: unknown) => void}
  * @typedef {import("berth/drafts").State} State
  */
-export function checkResults(kind, decider, { events = [], reply = null }, { before, after, evolved }) {
+export function checkResults(kind, decider, decision, before, after, evolved) {
   if (judgedKind(kind.name) === undefined) return;
   const { isRefined, issuesOf } = refinements();
+  const { events = [], reply = null } = decision;
   if (isRefined(kind.reply)) refuse(issuesOf(kind.reply, reply), "the reply", decider);
   let last;
   for (let place = 0; place < events.length; place++) {
@@ -73,6 +75,12 @@ export function checkResults(kind, decider, { events = [], reply = null }, { bef
     last = type;
   }
   if (last === undefined || !isRefined(kind.state)) return;
+  checkState(kind, last, before, after, evolved);
+}
+
+/** @type {(kind: any, last: string, before: State, after: State, evolved: unknown) => void} `last` is the type of the last event. */
+function checkState(kind, last, before, after, evolved) {
+  const { issuesOf } = refinements();
   // A large state is compared with the one before it, so that only its changes are checked.
   const [older, newer] = typeof before === "string" ? [undefined, evolved] : [copyOf(before), copyOf(after)];
   const all = issuesOf(kind.state, newer, older);

@@ -18,23 +18,29 @@ import {
   Mistake,
   Rejection,
   checkMembers,
+  isDevelopment,
+  isUniform,
   lookupIn,
+  members,
   native,
   parse,
   setDeciding,
   stringify,
+  watcher,
   wellFormed,
   write,
   writeDecision,
+  writePlain,
 } from "berth/shared";
 import { explained, freezeModules, restoreFreeze } from "berth/strict";
 import { checkVariables, freezeLasting, isFresh, isSpoiled, noteVariables, spoil, watchResults } from "berth/variables";
 // oxlint-disable-next-line import/no-unassigned-import -- It adds globals.
 import "berth/web";
 
-const DECISION = ["events", "reply", "messages", "calls", "delete", "erase"];
-const EVENT = ["type", "data"];
+const DECISION = members("events", "reply", "messages", "calls", "delete", "erase");
+const EVENT = members("type", "data");
 const { hasOwn } = Object;
+const { isArray } = Array;
 const kindNamed = lookupIn(kinds);
 
 /** The functions are made when they are read, because most decisions use none. They may be destructured. */
@@ -116,8 +122,10 @@ function decide(kind, state, input) {
   setTime(input[2]);
   try {
     const judged = judgeBody(kind.name, input[1], input[0], input[10]);
-    if (judged?.issues.length) return wellFormed(stringify({ invalid: judged.issues }));
-    if (judged !== undefined) input[0] = judged.value;
+    if (judged !== undefined) {
+      if (judged.issues.length > 0) return wellFormed(stringify({ invalid: judged.issues }));
+      input[0] = judged.value;
+    }
     return decideValid(kind, state, input);
   } finally {
     setTime(null);
@@ -129,7 +137,7 @@ function decideValid(kind, state, input) {
   const copy = copyOf(state);
   let decision;
   let hasFailed = false;
-  forgetRejection();
+  forgetRejection(null);
   const asking = beginAsking(input[9]);
   try {
     decision = decider(copy, input[0], new Context(kind.name, input));
@@ -140,17 +148,19 @@ function decideValid(kind, state, input) {
     setTime(null);
     endAsking();
   }
-  if (asking.end instanceof Mistake) throw asking.end;
-  // The node has ended the decision, and ignores its output.
-  if (asking.end !== null) return "";
+  if (asking.end !== null) {
+    if (asking.end instanceof Mistake) throw asking.end;
+    // The node has ended the decision, and ignores its output.
+    return "";
+  }
   if (hasFailed) throw decision;
   if (decision instanceof Rejection) return wellFormed(stringify(decision));
   if (decision instanceof Promise) throw new Mistake("decide must not return a promise", decider);
   checkMembers(decision, DECISION, "a decision", decider);
-  if (native.isDevelopment) advise(input[1], decider, state, copy, decision);
+  if (isDevelopment) advise(input[1], decider, state, copy, decision);
 
   const { events = [], reply, messages, calls } = decision;
-  if (!Array.isArray(events)) throw new Mistake("the events of a decision must be an array", decider);
+  if (!isArray(events)) throw new Mistake("the events of a decision must be an array", decider);
   const head = { types: /** @type {string[]} */ ([]), reply, messages, calls, delete: decision.delete };
   if (decision.erase !== undefined) Object.assign(head, { erase: decision.erase });
   const before = state;
@@ -165,8 +175,8 @@ function decideValid(kind, state, input) {
         decider,
       );
     }
-    const json = write(data, `the event ${type}`, decider);
-    const after = timeless(input[2], () => evolve(kind, state, type, parse(json)), lineOf);
+    const json = writePlain(data, 0, watcher) ?? write(data, `the event ${type}`, decider);
+    const after = timeless(input[2], evolveText, { kind, state, type, json }, lineOf);
     state = after[1];
     evolved = after[2];
     head.types[place] = type;
@@ -175,24 +185,30 @@ function decideValid(kind, state, input) {
   let json = writeDecision(head, decider);
   // A refinement may read the clock.
   setTime(input[2]);
-  if (native.isDevelopment && Array.isArray(messages)) {
-    for (const message of messages) adviseTime(`a message of decide.${input[1]}`, message?.at, input[2], decider);
+  if (messages !== undefined) {
+    if (isDevelopment && isArray(messages)) {
+      for (const message of messages) adviseTime(`a message of decide.${input[1]}`, message?.at, input[2], decider);
+    }
+    const refused = refusedMessage(messages);
+    if (refused !== undefined) json = writeDecision({ ...head, refused }, decider);
   }
-  const refused = refusedMessage(messages);
-  if (refused !== undefined) json = writeDecision({ ...head, refused }, decider);
   // A strict schema would refuse the fields of a deployment that was rolled back, which only the node tells from mistakes.
-  if (native.isUniform && !asking.hasNewerFields)
-    checkResults(kind, decider, decision, { before, after: state, evolved });
+  if (isUniform && !asking.hasNewerFields) checkResults(kind, decider, decision, before, state, evolved);
+  const hasTimes = kind.expiresAt !== undefined || kind.due !== undefined;
+  if (!hasTimes || events.length === 0 || decision.delete === true || decision.erase === true) return json + lines;
+  return withTimes(json, kind, state, input[2]) + lines;
+}
+
+/** Adds the expiry and the timer of the new state to the first line of a decision. */
+function withTimes(json, kind, state, now) {
   setTime(null);
-  const isRemoved = decision.delete === true || decision.erase === true;
-  if (events.length === 0 || isRemoved) return json + lines;
   if (kind.expiresAt !== undefined) {
-    json = `${json.slice(0, -1)},"expiry":${timeless(input[2], () => expiresAt(kind, state))}}`;
+    json = `${json.slice(0, -1)},"expiry":${timeless(now, () => expiresAt(kind, state))}}`;
   }
-  if (kind.due === undefined) return json + lines;
-  const timer = timeless(input[2], () => due(kind, state));
-  if (native.isDevelopment) adviseTime("the timer", parse(timer)?.at, input[2], kind.due);
-  return `${json.slice(0, -1)},"due":${timer}}${lines}`;
+  if (kind.due === undefined) return json;
+  const timer = timeless(now, () => due(kind, state));
+  if (isDevelopment) adviseTime("the timer", parse(timer)?.at, now, kind.due);
+  return `${json.slice(0, -1)},"due":${timer}}`;
 }
 
 /**
@@ -204,10 +220,11 @@ function evolve(kind, state, type, data) {
   const evolver = kind.evolve[type];
   const before = copyOf(state);
   const returned = evolver(before, data);
-  const after = returned === undefined ? before : returned;
-  const written = writeState(state, after, `the state after ${type}`, evolver);
-  return [written[0], written[1], after];
+  return writeState(state, returned === undefined ? before : returned, type, evolver);
 }
+
+/** Each repetition gets its own copy of the event's data. */
+const evolveText = (step) => evolve(step.kind, step.state, step.type, parse(step.json));
 
 const lineOf = (evolved) => evolved[0];
 
@@ -231,11 +248,10 @@ const FUNCTIONS = [
 function invoke(name, number, state, input) {
   const kind = kindNamed(name);
   if (kind === undefined) throw new Mistake(`the modules do not define the kind ${name}`);
-  const call = () => FUNCTIONS[number](kind, stateOf(state), parse(input));
   const isDecision = FUNCTIONS[number] === decide;
   const outer = setDeciding(isDecision);
   try {
-    return isDecision || FUNCTIONS[number] === refine ? call() : timeless(null, call);
+    return isDecision ? decide(kind, stateOf(state), parse(input)) : invokeOther(FUNCTIONS[number], kind, state, input);
   } catch (thrown) {
     throw native.isStrictProject ? explained(thrown) : thrown;
   } finally {
@@ -243,6 +259,11 @@ function invoke(name, number, state, input) {
     throwRefusal();
     checkVariables(kind, isDecision, input);
   }
+}
+
+function invokeOther(work, kind, state, input) {
+  const call = () => work(kind, stateOf(state), parse(input));
+  return work === refine ? call() : timeless(null, call);
 }
 
 function finishLoading() {

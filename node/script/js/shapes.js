@@ -1,8 +1,8 @@
 // The module "berth/shapes": tells when a library would return a body as it is, so that it need not run.
 //
-// Rust has checked the body of a `run`, a message or a timer against the whole JSON Schema. That is all that zod would check, unless
-// its schema has a default, a transformation or a refinement. But zod also drops unknown keys, and puts the others into the schema's
-// order. So only the keys are left to compare.
+// Rust has checked most bodies against the whole JSON Schema. That is all that zod would check, unless its schema has a default, a
+// transformation or a refinement. But zod also drops unknown keys, and puts the others into the schema's order. So only the keys are
+// left to compare.
 
 import { hasLibrary, lookupIn } from "berth/shared";
 
@@ -13,6 +13,7 @@ const EXACT = {
   number: ["greater_than", "less_than", "number_format"],
   array: ["min_length", "max_length", "length_equals"],
 };
+const { keys } = Object;
 const SIMPLE = ["string", "number", "boolean", "null", "enum", "any", "unknown"];
 
 /** @type {Shape} */
@@ -25,7 +26,7 @@ const known = new Map();
 const knownShape = lookupIn(known);
 
 /** @type {(schema: any, body: unknown) => boolean} `body` must fit the JSON Schema of `schema`. */
-export const isFinal = (schema, body) => shapeOf(schema)(body);
+export const isFinal = (schema, body) => (knownShape(schema) ?? shapeOf(schema))(body);
 
 /** @type {(schema: any) => any} The member in which zod describes a schema or a check to other libraries. */
 const definitionOf = ({ _zod: zod }) => zod?.def;
@@ -66,11 +67,12 @@ function shapeOfObject(fields) {
   const lastRequired = mayLack.lastIndexOf(false);
   return (object) => {
     let place = 0;
-    const given = Object.keys(object);
+    const given = keys(object);
     for (let index = 0; index < given.length; index++) {
       const name = given[index];
       while (names[place] !== name) if (!mayLack[place++]) return false;
-      if (!shapes[place++](object[name])) return false;
+      const shape = shapes[place++];
+      if (shape !== always && !shape(object[name])) return false;
     }
     return place > lastRequired;
   };

@@ -4,6 +4,9 @@
 export const native = globalThis.berthNative;
 delete globalThis.berthNative;
 
+/** Every decision reads these several times, and a constant costs less than a member. */
+export const { isDevelopment, isStrict, isUniform } = native;
+
 // Scripts get wrappers of these.
 export const { parse, stringify } = JSON;
 const { rawJSON } = /** @type {any} */ (JSON);
@@ -70,11 +73,11 @@ export function setWatcher(watch) {
 }
 
 /**
- * The JSON of a value at this depth, in one native pass. Undefined if it has anything but plain data, such as a draft.
- * @type {(value: unknown, depth?: number, watch?: typeof watcher) => string | undefined}
+ * The JSON of a value at this depth, in one native pass. Undefined if it has anything but plain data, such as a draft. Frequent callers
+ * try it before `write`, so that they need not build the text for a mistake.
+ * @type {(value: unknown, depth: number, watch: typeof watcher) => string | undefined}
  */
-export const writePlain = (value, depth = 0, watch = watcher) =>
-  native.write?.(value, depth, plainObject, plainArray, watch);
+export const writePlain = native.write?.bind(null, plainObject, plainArray) ?? (() => undefined);
 
 let isDeciding = false;
 
@@ -93,7 +96,7 @@ export const checksKeys = () => isDeciding && native.isUniform;
 
 /** Like `JSON.stringify`, but refuses what that would lose or change without a word. */
 export function write(value, what, culprit, isState = false) {
-  const plain = writePlain(value);
+  const plain = writePlain(value, 0, watcher);
   if (plain !== undefined) return plain;
   // The node knows which schemas take a number beyond 2^53.
   const rules = { isExact: isState && checksKeys(), allowsDoubles: native.isUniform, hasDoubles: false };
@@ -118,7 +121,7 @@ function mistakeOf(problem, what, culprit) {
  * may be rounded.
  */
 export function writeDecision(head, culprit) {
-  if (!isArray(head.calls)) return write(head, "the decision", culprit);
+  if (!isArray(head.calls)) return writePlain(head, 0, watcher) ?? write(head, "the decision", culprit);
   const hasBigInts = (call) =>
     problemIn(call?.body ?? null, 0, {}) !== null && problemIn(call.body, 0, { allowsBigInts: true }) === null;
   const calls = head.calls.map((call) => (hasBigInts(call) ? { ...call, body: null } : call));
@@ -204,17 +207,21 @@ export function hasLibrary(value, seen = new Set()) {
   return isStandard(value) || Object.values(value).some((inner) => hasLibrary(inner, seen));
 }
 
-/** Refuses anything but an object with some of these members, because a misspelt one would be ignored. */
+/** @type {(...names: string[]) => Record<string, true>} The names for `checkMembers`, which finds them without a call. */
+export const members = (...names) => Object.setPrototypeOf(Object.fromEntries(names.map((name) => [name, true])), null);
+
+/** Refuses anything but an object with some of these `members`, because a misspelt one would be ignored. */
 export function checkMembers(value, known, what, culprit) {
   if (typeof value !== "object" || value === null || isArray(value)) {
-    throw new Mistake(`${what} must be an object, with some of these members: ${known.join(", ")}`, culprit);
+    throw new Mistake(`${what} must be an object, with some of these members: ${keys(known).join(", ")}`, culprit);
   }
   // A loop with `in` would also visit the prototypes, and one with `of` would make an iterator.
   const names = keys(value);
   for (let place = 0; place < names.length; place++) {
-    const name = names[place];
-    if (!known.includes(name)) {
-      throw new Mistake(`${what} has the unknown member ${name}; it may have: ${known.join(", ")}`, culprit);
-    }
+    if (known[names[place]]) continue;
+    throw new Mistake(
+      `${what} has the unknown member ${names[place]}; it may have: ${keys(known).join(", ")}`,
+      culprit,
+    );
   }
 }

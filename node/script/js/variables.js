@@ -10,7 +10,7 @@
 
 import { separateDefaults } from "berth/defaults";
 import { LARGE_BYTES } from "berth/drafts";
-import { Mistake, lookupIn, native, parse, placeOf, setWatcher, warn, writePlain } from "berth/shared";
+import { Mistake, isDevelopment, lookupIn, native, parse, placeOf, setWatcher, warn, writePlain } from "berth/shared";
 
 /**
  * @typedef {{ name: string, read: () => unknown, value?: unknown, parts: object[] }} Variable `parts` are the objects in it.
@@ -113,7 +113,7 @@ export function checkVariables(kind, isDecision, input) {
       : `the result has a changed part of the constant ${name}`;
     throw new Mistake(`${cause}, which all entities share; ${COPYING}`);
   }
-  if (native.isDevelopment) warnOfChanges(isDecision ? () => kind.decide[parse(input)[1]] : () => undefined);
+  if (isDevelopment) warnOfChanges(kind, isDecision, input);
 }
 
 /** @type {(kind: any, isDecision: boolean, input: string) => boolean} A large one counts only for a new entity, which writes it whole. */
@@ -123,21 +123,22 @@ function hasChangedInitial(kind, isDecision, input) {
   return writePlain(kind.initial, 0, null) !== json;
 }
 
-/** @type {(culpritOf: () => Function | undefined) => void} It may be a harmless cache, so it fails no command by itself. */
-function warnOfChanges(culpritOf) {
+/** @type {(kind: any, isDecision: boolean, input: string) => void} It may be a harmless cache, so it fails no command by itself. */
+function warnOfChanges(kind, isDecision, input) {
   const changed = variables.filter(({ read, value, parts }) => !is(read(), value) || !parts.every(isOriginal));
   if (changed.length === 0) return;
   hasChanged = true;
   variables = variables.filter((variable) => !changed.includes(variable));
   for (const { name } of changed) {
     const text = `the variable ${name} of a module has changed, and other entities will see that; keep such values in the state`;
-    warn(placeOf(culpritOf()), text);
+    warn(placeOf(isDecision ? kind.decide[parse(input)[1]] : undefined), text);
   }
 }
 
 /** @type {(object: object) => void} Sees each array and object of a result. */
 function watch(object) {
   const original = originalOf(object);
+  if (original === undefined && firstCalls === null) return;
   if (original !== undefined && isOriginal(object)) return;
   if (firstCalls !== null) {
     if (!firstCalls.has(object)) firstCalls.set(object, calls);

@@ -34,10 +34,10 @@ fn count<'js>(object: &Object<'js>, filter: Filter) -> usize {
 
 /// `depth` is that of the value in the whole text.
 fn write<'js>(
-    value: Value<'js>,
-    depth: usize,
     object: Object<'js>,
     array: Object<'js>,
+    value: Value<'js>,
+    depth: usize,
     watcher: Option<Function<'js>>,
 ) -> Result<Option<String>> {
     let mut writer = Writer { object, array, watcher, json: Vec::with_capacity(256) };
