@@ -1,6 +1,7 @@
 //! Middleware for all requests of the public port: CORS and response compression, both from tower-http.
 
 use std::convert::Infallible;
+use std::future::ready;
 use std::time::Duration;
 
 use berth_shared::net::http_port::origin::ANY_ORIGIN;
@@ -75,10 +76,7 @@ impl Edge {
             .allow_headers(AllowHeaders::mirror_request())
             .expose_headers(ANSWER_HEADERS)
             .max_age(MAX_AGE);
-        let compression = CompressionLayer::new()
-            .quality(CompressionLevel::Fastest)
-            // Events must be sent at once, and not when a compression block is full.
-            .compress_when(SizeAbove::new(COMPRESSED_BYTES_MIN).and(NotForContentType::SSE));
+        let compression = CompressionLayer::new().quality(CompressionLevel::Fastest).compress_when(compressible());
         let allows_any = !origins.is_empty();
         Self {
             cors: allows_any.then_some(cors),
@@ -120,46 +118,80 @@ impl Edge {
         }
     }
 
-    pub(crate) async fn answer<A, F, I, B>(&self, mut request: Request<I>, mut answer: A) -> Response<Body<B>>
+    /// Most requests need neither layer, and pass none.
+    pub(crate) async fn answer<A, F, I, B>(&self, request: Request<I>, mut answer: A) -> Response<Body<B>>
     where
         A: FnMut(Request<I>) -> F,
         F: Future<Output = Response<B>>,
         B: hyper::body::Body + Default,
     {
-        let (crosses, takes_gzip) = (crosses(&request), takes_gzip(request.headers()));
-        let is_unlisted = crosses && request.headers().get(header::ORIGIN).is_some_and(|origin| !self.allows(origin));
-        let unlisted = is_unlisted.then(|| Box::new(request.headers().clone()));
-        let crosses = crosses && !(is_unlisted && self.has_additions);
-        let is_head = request.method() == Method::HEAD;
+        let (is_head, takes_gzip) = (request.method() == Method::HEAD, takes_gzip(request.headers()));
+        let response = if crosses(&request) {
+            Box::pin(self.answer_page(request, answer)).await
+        } else {
+            self.vary_by_origin(vary_by_encoding(answer(request).await))
+        };
+
+        let mut response = if takes_gzip && compressible().should_compress(&response) {
+            Box::pin(self.compress(response)).await.map(Either::Left)
+        } else {
+            response.map(Either::Right)
+        };
+        if is_head && takes_gzip {
+            say_compressed(response.headers_mut());
+        }
+        response
+    }
+
+    /// Answers a request to which CORS applies.
+    async fn answer_page<A, F, I, B>(&self, request: Request<I>, mut answer: A) -> Response<B>
+    where
+        A: FnMut(Request<I>) -> F,
+        F: Future<Output = Response<B>>,
+        B: hyper::body::Body + Default,
+    {
+        let is_unlisted = request.headers().get(header::ORIGIN).is_some_and(|origin| !self.allows(origin));
+        let unlisted = is_unlisted.then(|| request.headers().clone());
+        let is_for_additions = is_unlisted && self.has_additions;
+
         let service = service_fn(|request| {
             let answered = answer(request);
             async move { Ok::<_, Infallible>(vary_by_encoding(answered.await)) }
         });
-        let service = util::option_layer(self.cors.clone().filter(|_| crosses)).layer(service);
-        // Only for clients that accept gzip. If the layer finds no acceptable encoding, it replaces the response by a refusal,
-        // and the command has already been executed by then.
-        let mut response = if takes_gzip {
-            // Acceptance was decided above; the layer parses weights differently.
-            request.headers_mut().insert(header::ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
-            let response = self.compression.layer(service).oneshot(request).await;
-            response.unwrap_or_else(|never| match never {}).map(Either::Left)
-        } else {
-            let response = service.oneshot(request).await.unwrap_or_else(|never| match never {});
-            response.map(Either::Right)
-        };
+        let service = util::option_layer(self.cors.clone().filter(|_| !is_for_additions)).layer(service);
+        let response = service.oneshot(request).await.unwrap_or_else(|never| match never {});
+
         if let Some(headers) =
             unlisted.filter(|_| !response.headers().contains_key(header::ACCESS_CONTROL_ALLOW_ORIGIN))
         {
             self.note_refused_origin(&headers);
         }
-        if is_head && takes_gzip {
-            say_compressed(response.headers_mut());
-        }
-        if self.varies_by_origin && !crosses {
+        if is_for_additions { self.vary_by_origin(response) } else { response }
+    }
+
+    /// The CORS layer adds the same header to the responses that pass it.
+    fn vary_by_origin<B>(&self, mut response: Response<B>) -> Response<B> {
+        if self.varies_by_origin {
             response.headers_mut().append(header::VARY, HeaderValue::from_static("origin"));
         }
         response
     }
+
+    /// The layer does not see the client's request. It parses weights differently, and if it found no acceptable encoding, it would
+    /// refuse a command that has been executed.
+    async fn compress<B: hyper::body::Body + Default>(&self, response: Response<B>) -> Response<CompressionBody<B>> {
+        let mut request = Request::new(());
+        request.headers_mut().insert(header::ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
+
+        let mut response = Some(response);
+        let service = service_fn(move |_: Request<()>| ready(Ok::<_, Infallible>(response.take().unwrap_or_default())));
+        self.compression.layer(service).oneshot(request).await.unwrap_or_else(|never| match never {})
+    }
+}
+
+/// Events must be sent at once, and not when a compression block is full.
+fn compressible() -> And<SizeAbove, NotForContentType> {
+    SizeAbove::new(COMPRESSED_BYTES_MIN).and(NotForContentType::SSE)
 }
 
 /// Returns whether CORS applies: to requests with an `Origin`, except an OPTIONS that is no preflight.
@@ -184,7 +216,7 @@ pub(crate) fn takes_gzip(headers: &HeaderMap) -> bool {
 fn vary_by_encoding<B: hyper::body::Body>(mut response: Response<B>) -> Response<B> {
     let headers = response.headers();
     let length = headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
-    let is_long = SizeAbove::new(COMPRESSED_BYTES_MIN).and(NotForContentType::SSE).should_compress(&response)
+    let is_long = compressible().should_compress(&response)
         || response.status() == StatusCode::NOT_MODIFIED
         || length.is_some_and(|length: u64| length >= COMPRESSED_BYTES_MIN);
     if is_long {

@@ -190,8 +190,7 @@ impl Guard {
         let principal = match (credential, &credentials.anonymous) {
             (Err(Refusal::Missing), Some(anonymous)) => return Ok(anonymous.clone()),
             (Err(refusal), _) => Err(refusal),
-            // Boxed, because it may fetch keys, which would make the future of every request large.
-            (Ok(credential), _) => Box::pin(credentials.find(credential, self.audience.as_deref())).await,
+            (Ok(credential), _) => credentials.find(credential, self.audience.as_deref()).await,
         };
         principal.inspect_err(|refusal| {
             let why = token::explain(*refusal, credential.unwrap_or_default());
@@ -362,7 +361,8 @@ impl Credentials {
             (Some(Ok(principal)), _) => Ok(principal),
             // Where both are accepted, only a credential with the three parts of a token (RFC 7515, 7.1) is treated as one.
             (Some(Err(refusal)), Some(_)) if credential.split(|byte| *byte == b'.').count() != 3 => Err(refusal),
-            (_, Some(tokens)) => tokens.check(credential, audience).await,
+            // Boxed, because it may fetch keys, which would make the future of every request large.
+            (_, Some(tokens)) => Box::pin(tokens.check(credential, audience)).await,
             (Some(Err(refusal)), None) => Err(refusal),
             (None, None) => Err(Refusal::UnknownKey),
         }

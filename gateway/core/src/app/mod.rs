@@ -19,7 +19,7 @@ use berth_shared::round_trip::RoundTrip;
 use berth_shared::seam::Seams;
 use berth_shared::seam::network::Listener;
 use berth_shared::telemetry::{self, Tracing};
-use futures_util::future::{BoxFuture, Either};
+use futures_util::future::BoxFuture;
 
 use crate::admin::{Admin, clock};
 use crate::admission::{self, Admission};
@@ -205,14 +205,14 @@ fn console(api: &Arc<Api<Connections>>, access: Access, admin: &Admin) -> Arc<Co
     })
 }
 
-/// The box keeps the futures of other clusters as small as they are without the header.
-fn name_node_if_local<B, F: Future<Output = http::Response<B>>>(
+/// The future is boxed in any case, because the port and the HTTP library would copy it several times.
+fn name_node_if_local<B: Send + 'static>(
     link: &local_nodes::Link,
-    response: F,
-) -> impl Future<Output = F::Output> + use<B, F> {
+    response: impl Future<Output = http::Response<B>> + Send + 'static,
+) -> BoxFuture<'static, http::Response<B>> {
     match link.get() {
-        None => Either::Left(response),
-        Some(_) => Either::Right(Box::pin(served_by::with_header(response))),
+        None => Box::pin(response),
+        Some(_) => Box::pin(served_by::with_header(response)),
     }
 }
 

@@ -36,19 +36,22 @@ struct Lines {
 impl Lines {
     /// Scans the next bytes. True if a head with both headers is found.
     fn feed(&mut self, bytes: &[u8]) -> bool {
-        let mut both = false;
-        for (number, part) in bytes.split(|byte| *byte == b'\n').enumerate() {
-            if number > 0 {
-                self.end_line();
-            }
-            let added = part.len().min(self.line.len() - self.len);
-            self.line[self.len..][..added].copy_from_slice(&part[..added]);
-            self.len += added;
-            self.has_length |= self.begins_with(LENGTH);
-            self.has_encoding |= self.begins_with(ENCODING);
-            both |= self.has_length && self.has_encoding;
+        let (mut both, mut start) = (false, 0);
+        for end in memchr::memchr_iter(b'\n', bytes) {
+            both |= self.extend_line(&bytes[start..end]);
+            self.end_line();
+            start = end + 1;
         }
-        both
+        both | self.extend_line(&bytes[start..])
+    }
+
+    fn extend_line(&mut self, part: &[u8]) -> bool {
+        let added = part.len().min(self.line.len() - self.len);
+        self.line[self.len..][..added].copy_from_slice(&part[..added]);
+        self.len += added;
+        self.has_length |= self.begins_with(LENGTH);
+        self.has_encoding |= self.begins_with(ENCODING);
+        self.has_length && self.has_encoding
     }
 
     fn begins_with(&self, name: &[u8]) -> bool {
