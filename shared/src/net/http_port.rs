@@ -8,6 +8,7 @@ mod framing;
 mod handle;
 pub mod host;
 mod leaving;
+mod lobby;
 pub mod origin;
 mod resets;
 mod stalled;
@@ -29,7 +30,8 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::unconstrained;
 use tokio_util::sync::CancellationToken;
 
 use crate::net::seldom::until_cancelled;
@@ -40,6 +42,7 @@ use activity::{Activity, Timeouts};
 use carrier::{Carrier, PONG_MAX};
 use framing::IsAmbiguous;
 use handle::{HANDSHAKE_TIME, Phases};
+use lobby::{Lobby, StartLimit, Starting};
 use stalled::Stalled;
 
 pub use handle::Handle;
@@ -58,6 +61,11 @@ const SEND_BUFFER_BYTES: usize = 64 * 1024;
 const TLS_GREETING_MAX: Duration = Duration::from_secs(10);
 /// Pause after a failed accept, which happens when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// The port accepts up to this many connections before other tasks run. On a saturated thread its turns are rare, and with tokio's
+/// smaller budget, connections would grow old in the kernel's backlog.
+const ACCEPTS_PER_TURN: usize = 1024;
+/// While connections wait in the lobby and no new one comes, the port looks at it this often.
+const LOBBY_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -78,18 +86,28 @@ pub struct Config {
 pub struct Settings {
     config: Config,
     idle_timeout: Duration,
+    start_limit: StartLimit,
 }
 
 impl Config {
     /// Sets the time limit for a connection that is idle between two requests.
     pub fn with_idle_timeout(self, idle_timeout: Duration) -> Settings {
-        Settings { config: self, idle_timeout }
+        Settings { idle_timeout, ..self.into() }
+    }
+}
+
+impl Settings {
+    /// Lets only `limit()` connections at once be between their start and the end of their first request. Further ones wait unread
+    /// for up to ten seconds, and the newest goes first.
+    #[must_use]
+    pub fn with_start_limit(self, limit: impl Fn() -> usize + Send + Sync + 'static) -> Self {
+        Self { start_limit: StartLimit(Arc::new(limit)), ..self }
     }
 }
 
 impl From<Config> for Settings {
     fn from(config: Config) -> Self {
-        Self { idle_timeout: config.header_timeout, config }
+        Self { idle_timeout: config.header_timeout, config, start_limit: StartLimit::default() }
     }
 }
 
@@ -169,7 +187,7 @@ where
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     let address = listener.local_address()?;
-    let Settings { config, idle_timeout } = settings.into();
+    let Settings { config, idle_timeout, start_limit } = settings.into();
     let timeouts = Timeouts { header: config.header_timeout, idle: idle_timeout, stall: config.stall_timeout };
     let (phases, is_full) = (Arc::new(Phases::new(config.drain_timeout, seams)), Arc::<AtomicBool>::default());
     let handle = Handle::new(address, phases.clone(), is_full.clone());
@@ -178,10 +196,17 @@ where
     let (abort, ended) = (CancellationToken::new(), phases.ended.clone().drop_guard());
     let port = Port { config, timeouts, seams: seams.clone(), connections, places, is_full, answer, phases, abort };
     seams.spawner.spawn(async move {
-        port.run(listener).await;
+        port.run(listener, Lobby::new(start_limit)).await;
         drop(ended);
     });
     Ok(handle)
+}
+
+/// A connection from which nothing has been read.
+struct Accepted {
+    stream: Stream,
+    from: String,
+    place: OwnedSemaphorePermit,
 }
 
 struct Port<A> {
@@ -205,18 +230,20 @@ where
     B: hyper::body::Body<Data = Bytes> + Unpin + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    async fn run(self, mut listener: Box<dyn Listener>) {
+    async fn run(self, mut listener: Box<dyn Listener>, mut lobby: Lobby<Accepted>) {
         let (spawner, phases) = (self.seams.spawner, &self.phases);
         // Aborts the connections if this task is dropped, too.
         let _abort_guard = self.abort.clone().drop_guard();
 
-        phases.closing.run_until_cancelled(self.accept(&mut *listener)).await;
+        phases.closing.run_until_cancelled(self.accept(&mut *listener, &mut lobby)).await;
         if !phases.stop.is_cancelled() {
             // Closing the listener resets the connections that are half open, whose clients may have sent a request already.
             listener.ignore_new_handshakes();
-            phases.stop.run_until_cancelled(spawner.timeout(HANDSHAKE_TIME, self.accept(&mut *listener))).await;
+            lobby.lift_limit();
+            let last = spawner.timeout(HANDSHAKE_TIME, self.accept(&mut *listener, &mut lobby));
+            phases.stop.run_until_cancelled(last).await;
         }
-        drop(listener);
+        drop((listener, lobby));
 
         // Every place is free once every connection has ended.
         phases.stop.cancelled().await;
@@ -226,32 +253,59 @@ where
         }
     }
 
-    /// Accepts connections for ever, and gives each a task.
-    async fn accept(&self, listener: &mut dyn Listener) {
-        let (spawner, builder) = (self.seams.spawner, self.builder());
+    /// Accepts connections for ever, and starts those that the lobby lets go.
+    async fn accept(&self, listener: &mut dyn Listener, lobby: &mut Lobby<Accepted>) {
+        let (Seams { spawner, clock, .. }, builder) = (&self.seams, self.builder());
         loop {
-            self.is_full.store(self.places.available_permits() == 0, Ordering::Relaxed);
-            let Ok(place) = self.places.clone().acquire_owned().await else { return };
-            self.is_full.store(false, Ordering::Relaxed);
-            match listener.accept().await {
-                Ok((stream, from)) => {
-                    let connection = self.connection(stream, from.into(), &builder);
-                    let connection = until_cancelled(self.abort.clone(), Box::pin(connection));
-                    let connections = self.connections.clone();
-                    spawner.spawn_direct(async move {
-                        connections.fetch_add(1, Ordering::Relaxed);
-                        connection.await;
-                        connections.fetch_sub(1, Ordering::Relaxed);
-                        drop(place);
-                    });
+            for _ in 0..ACCEPTS_PER_TURN {
+                while let Some((accepted, starting)) = lobby.pop(clock.now()) {
+                    self.start(accepted, starting, &builder);
                 }
-                Err(error) => {
-                    tracing::warn!("cannot accept a connection: {error}");
-                    self.is_full.store(true, Ordering::Relaxed);
-                    spawner.sleep(ACCEPT_PAUSE).await;
+                if self.places.available_permits() == 0 {
+                    lobby.close_oldest();
+                }
+
+                let next = unconstrained(self.next_connection(listener));
+                match if lobby.is_empty() { Some(next.await) } else { spawner.timeout(LOBBY_INTERVAL, next).await } {
+                    Some(Ok(accepted)) => lobby.push(accepted, clock.now()),
+                    Some(Err(error)) => {
+                        tracing::warn!("cannot accept a connection: {error}");
+                        self.is_full.store(true, Ordering::Relaxed);
+                        spawner.sleep(ACCEPT_PAUSE).await;
+                    }
+                    None => {}
                 }
             }
+            tokio::task::yield_now().await;
         }
+    }
+
+    /// It is safe to cancel.
+    async fn next_connection(&self, listener: &mut dyn Listener) -> std::io::Result<Accepted> {
+        self.is_full.store(self.places.available_permits() == 0, Ordering::Relaxed);
+        let place = self.places.clone().acquire_owned().await.map_err(std::io::Error::other)?;
+        self.is_full.store(false, Ordering::Relaxed);
+
+        let (stream, from) = listener.accept().await?;
+        Ok(Accepted { stream, from, place })
+    }
+
+    /// Gives a connection its task.
+    fn start(
+        &self,
+        Accepted { stream, from, place }: Accepted,
+        starting: Starting,
+        builder: &auto::Builder<TaskExecutor>,
+    ) {
+        let connection = self.connection(stream, from.into(), starting, builder);
+        let connection = until_cancelled(self.abort.clone(), Box::pin(connection));
+        let connections = self.connections.clone();
+        self.seams.spawner.spawn_direct(async move {
+            connections.fetch_add(1, Ordering::Relaxed);
+            connection.await;
+            connections.fetch_sub(1, Ordering::Relaxed);
+            drop(place);
+        });
     }
 
     fn builder(&self) -> auto::Builder<TaskExecutor> {
@@ -275,9 +329,11 @@ where
         &self,
         stream: Stream,
         from: Arc<str>,
+        starting: Starting,
         builder: &auto::Builder<TaskExecutor>,
     ) -> impl Future<Output = ()> + Send + 'static {
         let activity = Activity::new(&self.seams);
+        activity.hold_until_first_end(starting);
         let (closing, is_ambiguous) = (CancellationToken::new(), IsAmbiguous::default());
         let successor = Arc::new(Successor::default());
         let service = service_fn({

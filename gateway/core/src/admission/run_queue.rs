@@ -8,6 +8,9 @@
 //!
 //! The [cheapest requests](Excess::Held) wait for their refusals too. Each refusal frees a connection for the next request, so
 //! with thousands of connections, refusing all of them on time would take the whole processor.
+//!
+//! A request on a new connection has cost most of its time before it gets here. So the limit also [governs](RunQueue::starting_max)
+//! how many new connections the port reads from.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -162,6 +165,11 @@ impl RunQueue {
         self.0.is_active.load(Ordering::Relaxed)
     }
 
+    /// Limit on the new connections whose first request has not ended. It lets as many wait here as run.
+    pub(crate) fn starting_max(&self) -> usize {
+        if self.is_active() { self.0.state.lock().limit.saturating_mul(2) } else { usize::MAX }
+    }
+
     /// True if the threads have been busy for most of the recent ticks.
     pub(crate) fn is_saturated(&self) -> bool {
         self.0.state.lock().limit <= LIMIT_START / 2
@@ -304,6 +312,9 @@ impl Drop for Turn {
 }
 
 #[cfg(test)]
+mod floods;
+
+#[cfg(test)]
 mod tests {
     use futures_util::future::join_all;
 
@@ -312,14 +323,14 @@ mod tests {
     const PATIENCE: Duration = Duration::from_millis(500);
 
     /// The queue of a gateway whose threads stay busy. Only the test makes it tick.
-    fn saturated(waiters_max: usize) -> RunQueue {
+    pub(super) fn saturated(waiters_max: usize) -> RunQueue {
         let queue = RunQueue::new(waiters_max, PATIENCE / 2);
         queue.0.is_active.store(true, Ordering::Relaxed);
         tick(&queue, 2 * PERIOD_TICKS, true);
         queue
     }
 
-    fn tick(queue: &RunQueue, count: u64, is_busy: bool) {
+    pub(super) fn tick(queue: &RunQueue, count: u64, is_busy: bool) {
         (0..count).for_each(|_| queue.0.state.lock().tick(is_busy, BootInstant(0)));
     }
 

@@ -179,7 +179,9 @@ fn serve_public(
     metrics: &Metrics,
     seams: &Seams,
 ) -> std::io::Result<http_port::Handle> {
-    let limits = limits.with_idle_timeout(config.idle_timeout.unwrap_or(config.header_timeout).0);
+    let (limits, admission) =
+        (limits.with_idle_timeout(config.idle_timeout.unwrap_or(config.header_timeout).0), protocols.admission());
+    let limits = limits.with_start_limit(move || admission.run_queue.starting_max());
     let connections = metrics.connections.clone();
     let Some(extension) = extension else {
         let protocols = Arc::new(protocols);

@@ -18,6 +18,7 @@ use hyper::body::Incoming;
 use tower::{ServiceExt, service_fn};
 
 use super::Error;
+use crate::admission::Admission;
 use crate::api::prefix::Prefix;
 use crate::api::{self, Api, health};
 use crate::config::Config;
@@ -53,6 +54,10 @@ impl Protocols {
         let mcp = mcp_url.map(|url| Arc::new(Mcp::new(config, url, api.operations.clone())));
         let prefix = Prefix::of_setting(&config.path_prefix);
         Ok(Self { edge: Edge::new(&config.origins()), api, grpc, mcp, readiness: readiness.clone(), prefix })
+    }
+
+    pub(super) fn admission(&self) -> Arc<Admission> {
+        self.api.operations.entrance.admission.clone()
     }
 
     /// Puts these protocols behind a program's layers, and beside its routes.

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 
+use super::lobby::Starting;
 use super::resets::Resets;
 use crate::seam::{BootInstant, Clock, Seams, Spawner};
 
@@ -52,6 +53,8 @@ struct State {
     /// Arrival of the first byte of an HTTP/1.1 request whose head is not complete yet.
     head_since: Option<BootInstant>,
     is_http2: bool,
+    /// Held until the first request has ended.
+    starting: Option<Starting>,
 }
 
 /// Reason to end a connection.
@@ -86,9 +89,20 @@ pub(super) struct Answer<B> {
 impl Activity {
     pub(super) fn new(seams: &Seams) -> Arc<Self> {
         let idle_since = seams.clock.now();
-        let state = State { begun: 0, requests: BTreeMap::new(), idle_since, head_since: None, is_http2: false };
+        let state = State {
+            begun: 0,
+            requests: BTreeMap::new(),
+            idle_since,
+            head_since: None,
+            is_http2: false,
+            starting: None,
+        };
         let (clock, spawner) = (seams.clock.clone(), seams.spawner);
         Arc::new(Self { clock, spawner, state: Mutex::new(state), resets: Resets::default() })
+    }
+
+    pub(super) fn hold_until_first_end(&self, starting: Starting) {
+        self.state.lock().starting = Some(starting);
     }
 
     /// Notes bytes that have arrived from the client.
@@ -185,7 +199,7 @@ impl Drop for Running {
         let now = self.activity.clock.now();
         let mut state = self.activity.state.lock();
         state.requests.remove(&self.number);
-        state.idle_since = now;
+        (state.idle_since, state.starting) = (now, None);
     }
 }
 

@@ -1,0 +1,121 @@
+//! Floods of impatient clients at a real port, in front of a model of a saturated processor. How often the clients reuse their
+//! connections is drawn at random.
+
+use std::sync::atomic::AtomicI64;
+
+use berth_shared::net::http_port;
+use berth_shared::seam::network::Stream;
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use http::{Request, Response, StatusCode};
+use http_body_util::Empty;
+use hyper::body::Incoming;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::tests::saturated;
+use super::*;
+
+const SEEDS: u64 = 6;
+const SECONDS: u64 = 16;
+const DEADLINE: Duration = Duration::from_secs(5);
+/// The processor's time for a connection, for parsing a request, and for serving it.
+const CONNECTING: Duration = Duration::from_micros(700);
+const PARSING: Duration = Duration::from_micros(300);
+const SERVING: Duration = Duration::from_micros(700);
+
+struct Gateway {
+    seams: Seams,
+    queue: RunQueue,
+    busy_until: Mutex<BootInstant>,
+}
+
+struct Clients {
+    seams: Seams,
+    /// The chance that a connection is kept after an answer.
+    reuse_percent: u32,
+    patience: Duration,
+    idle: Mutex<Vec<Stream>>,
+}
+
+impl Gateway {
+    /// The time is spent even if the future is dropped.
+    fn work(&self, time: Duration) -> impl Future<Output = ()> + use<> {
+        let (now, mut busy_until) = (self.seams.clock.now(), self.busy_until.lock());
+        *busy_until = now.max(*busy_until) + time;
+        self.seams.spawner.sleep(busy_until.since(now))
+    }
+
+    fn answer(self: Arc<Self>, request: &Request<Incoming>) -> impl Future<Output = Response<Empty<Bytes>>> + use<> {
+        let parsed = self.work(if request.uri() == "/first" { CONNECTING + PARSING } else { PARSING });
+        async move {
+            parsed.await;
+            let mut response = Response::default();
+            match self.queue.take_turn(&self.seams, 1, DEADLINE, Excess::Held).await {
+                Some(_turn) => self.work(SERVING).await,
+                None => *response.status_mut() = StatusCode::TOO_MANY_REQUESTS,
+            }
+            response
+        }
+    }
+}
+
+impl Clients {
+    /// `None` unless the request succeeds.
+    async fn ask(&self) -> Option<()> {
+        let idle = self.idle.lock().pop();
+        let (mut stream, path) = match idle {
+            Some(stream) => (stream, "/further"),
+            None => (self.seams.network.connect("gateway:80").await.ok()?, "/first"),
+        };
+        stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: gateway\r\n\r\n").as_bytes()).await.ok()?;
+
+        let mut answer = [0; 256];
+        let length = stream.read(&mut answer).await.ok()?;
+        if self.seams.random.next_u64() % 100 < u64::from(self.reuse_percent) {
+            self.idle.lock().push(stream);
+        }
+        answer[..length].starts_with(b"HTTP/1.1 200").then_some(())
+    }
+
+    /// Sends at twice the capacity. Returns the share of the capacity that is served once the flood has lasted.
+    async fn flood(&self) -> f64 {
+        let interval = (CONNECTING * (100 - self.reuse_percent) / 100 + PARSING + SERVING) / 2;
+        let count = (SECONDS * 1_000_000 / interval.as_micros() as u64) as u32;
+        let ask = async |number| {
+            self.seams.spawner.sleep(interval * number).await;
+            self.seams.spawner.timeout(self.patience, self.ask()).await.flatten()
+        };
+
+        // The last requests have no newer ones to compete with.
+        let ends: Vec<_> =
+            tokio::task::unconstrained(stream::iter(0..count).map(ask).buffered(usize::MAX).collect()).await;
+        let ends = &ends[ends.len() / 3..ends.len() * 5 / 6];
+        2.0 * ends.iter().flatten().count() as f64 / ends.len() as f64
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_of_new_connections_costs_only_its_excess() {
+    for seed in 0..SEEDS {
+        let (seams, queue) = (Seams::simulated(seed), saturated(16_384));
+        let gateway = Gateway { seams: seams.clone(), queue: queue.clone(), busy_until: Mutex::new(BootInstant(0)) };
+        let (gateway, minute) = (Arc::new(gateway), Duration::from_mins(1));
+        let config = http_port::Config {
+            connections_max: 16_384,
+            header_timeout: minute,
+            stall_timeout: minute,
+            drain_timeout: Duration::ZERO,
+            tls: None,
+        };
+        let settings = config.with_idle_timeout(minute).with_start_limit(move || queue.starting_max());
+        let listener = seams.network.listen("gateway:80").await.unwrap();
+        let answer = move |request| gateway.clone().answer(&request);
+        let port = http_port::serve(listener, settings, &seams, Arc::<AtomicI64>::default(), answer).unwrap();
+
+        let reuse_percent = [0, 100].get(seed as usize).copied().unwrap_or((seams.random.next_u64() % 100) as u32);
+        let patience = Duration::from_millis(1000 + seams.random.next_u64() % 2000);
+        let served = Clients { seams, reuse_percent, patience, idle: Mutex::default() }.flood().await;
+        assert!(served >= 0.8, "seed {seed}, {reuse_percent} % reused, {patience:?}: {served}");
+        port.shutdown().await;
+    }
+}
