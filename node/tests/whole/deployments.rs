@@ -37,6 +37,12 @@ async fn start(nodes: usize, configure: impl FnMut(&mut Config)) -> TestCluster 
     cluster
 }
 
+fn admin_key() -> ApiKey {
+    // SHA-256 of admin-key.
+    let hash = "sha256:69a5265506c94c77b787a7d7377b7685a0eff82e33920a71e7ee22cd6154953e".to_owned();
+    ApiKey { name: "ops".to_owned(), hash, roles: vec!["admin".to_owned()], ..ApiKey::default() }
+}
+
 async fn deploy(cluster: &TestCluster, upload: Upload) -> DeploymentView {
     let view = cluster.gateways[0].deploy(upload).await.unwrap();
     assert!(view.complete, "{view:?}");
@@ -197,11 +203,8 @@ async fn nodes_without_scripts_only_read() {
 
 #[tokio::test(start_paused = true)]
 async fn only_admins_deploy_and_see_errors() {
-    // SHA-256 of admin-key.
-    let hash = "sha256:69a5265506c94c77b787a7d7377b7685a0eff82e33920a71e7ee22cd6154953e".to_owned();
-    let key = ApiKey { name: "ops".to_owned(), hash, roles: vec!["admin".to_owned()], ..ApiKey::default() };
     let admin_auth =
-        auth::Config { keys: vec![key], anonymous_roles: vec!["read".to_owned()], ..auth::Config::default() };
+        auth::Config { keys: vec![admin_key()], anonymous_roles: vec!["read".to_owned()], ..auth::Config::default() };
     let nodes = TestCluster::nodes(1).configure(|config| config.scripts.enabled = true);
     let guarded = berth_testkit::GatewayConfig { admin_auth, ..berth_testkit::GatewayConfig::default() };
     let cluster = nodes.with_gateway_config(guarded).with_gateway().start().await;
@@ -228,6 +231,30 @@ async fn only_admins_deploy_and_see_errors() {
         (&view["refused"], &view["showsErrors"], &view["complete"]),
         (&Value::Null, &json!(false), &json!(true))
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unconfirmed_deployment_has_an_unknown_outcome() {
+    let admin_auth = auth::Config { keys: vec![admin_key()], ..auth::Config::default() };
+    let guarded = berth_testkit::GatewayConfig { admin_auth, ..berth_testkit::GatewayConfig::default() };
+    let nodes = TestCluster::nodes(3).shards(1).configure(|config| config.scripts.enabled = true);
+    let mut cluster = nodes.with_gateway_config(guarded).start().await;
+    let outcome = async |cluster: &TestCluster| {
+        let (admin, body) = ([("authorization", "Bearer admin-key")], serde_json::to_string(&upload(TALLY, 1, 0)));
+        let answer = ask(&cluster.seams, "PUT", "gateway:90", "/v1/deployment", &admin, &body.unwrap()).await;
+        (answer.status, answer.json()["outcome"].take())
+    };
+
+    // The owner gets the proposal, and has no quorum for it.
+    let owner = cluster.owner_of("counter", "a");
+    for place in (0..3).filter(|place| *place != owner) {
+        cluster.stop(place).await;
+    }
+    assert_eq!(outcome(&cluster).await, (503, json!("unknown")));
+
+    cluster.stop(owner).await;
+    cluster.pass(5).await;
+    assert_eq!(outcome(&cluster).await, (503, json!("not-applied")));
 }
 
 #[tokio::test(start_paused = true)]

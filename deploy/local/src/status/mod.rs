@@ -136,7 +136,7 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let style = Style::of(std::io::stdout().is_terminal(), std::env::var_os("NO_COLOR").is_some_and(|v| !v.is_empty()));
     if !arguments.watch {
         let look = async |until| client::look(&seams, &arguments.address, &arguments.access, until).await;
-        let seen = if arguments.check { look_until_served(&seams, look).await? } else { look(None).await? };
+        let seen = if arguments.check { Box::pin(look_until_served(&seams, look)).await? } else { look(None).await? };
         output::write(&if arguments.json { json(&seen)? } else { frame(&seen, arguments, style) })?;
         return Ok(if arguments.check { seen.verdict() } else { ExitCode::SUCCESS });
     }
