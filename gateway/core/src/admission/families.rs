@@ -1,6 +1,6 @@
 //! The gates for the commands of each family. Those run one after the other, and the other families of the shard wait behind
 //! them. So while other families have commands too, a family gets only the window that it finishes within a small part of the
-//! latency target.
+//! latency target. Commands that only wait for a slow disk take as long in any window, so they keep a large one.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 
 use super::fair_queue::Tenant;
 use super::gate::{Bounds, Size};
-use super::gates::{Arrival, Gates, Key, Refused, Slot};
-use super::window::Range;
+use super::gates::{Arrival, Fullness, Gates, Key, Refused, Slot};
+use super::window::{Aim, Range, WAITING_FACTOR};
 
 /// The least of a family's commands in flight, unless `entity_share` is set.
 const SHARE_MIN: u64 = 4;
@@ -26,7 +26,7 @@ const OTHERS_LAST: Duration = Duration::from_secs(1);
 pub(super) struct Families {
     gates: Gates,
     share: Option<u64>,
-    target: Duration,
+    latency_target: Duration,
     recent: Mutex<Recent>,
 }
 
@@ -42,7 +42,7 @@ impl Families {
         Self {
             gates: Gates::new(latency_target, 0),
             share: entity_share.map(|share| share as u64),
-            target: latency_target / TARGET_DIVISOR,
+            latency_target,
             recent: Mutex::default(),
         }
     }
@@ -57,14 +57,19 @@ impl Families {
 
         // The only tenant of a gate gets half of its window.
         let range = Range { floor: 2 * least * heavy, start: 2 * least * heavy, max: 2 * most * heavy };
-        let bounds = Bounds {
-            range,
-            target: self.target,
+        let target = self.latency_target / TARGET_DIVISOR;
+        let bounds = || Bounds {
+            aim: Aim { target, base_factor: WAITING_FACTOR, ..Aim::new(self.latency_target) },
             running_max: least * heavy,
-            bytes_max: u64::MAX,
-            waiting_max: usize::MAX,
+            ..Bounds::new(range, self.latency_target)
         };
-        self.gates.join(Key { node: None, class: arrival.tenant }, arrival, size, reserve_left, || bounds)
+        self.gates.join(
+            Key { node: None, class: arrival.tenant },
+            arrival,
+            size,
+            Fullness { reserve_left, at_node: 0 },
+            bounds,
+        )
     }
 }
 

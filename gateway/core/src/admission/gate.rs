@@ -16,11 +16,11 @@ use std::time::Duration;
 use berth_shared::seam::BootInstant;
 use tokio::sync::oneshot;
 
-use super::class::BYTES_PER_WEIGHT;
+use super::class::{BYTES_PER_WEIGHT, Sort};
 use super::fair_queue::{FairQueue, Number, Tenant};
 use super::overload::Overload;
-use super::trend::Trend;
-use super::window::{Demand, Range, Sample, Window};
+use super::trend::{Service, Trend};
+use super::window::{Aim, Demand, Range, Sample, Window};
 
 /// An overloaded gate lets at least this many requests wait.
 const WAITING_MIN: f64 = 2.0;
@@ -28,18 +28,33 @@ const WAITING_MIN: f64 = 2.0;
 const LEAVERS_MIN: u32 = 8;
 /// The size of answers is a moving average over about this many.
 const ANSWERS_AVERAGED: u64 = 8;
+/// A class counts as quick for this long after a quick answer.
+pub(super) const QUICK_FOR: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bounds {
     pub(super) range: Range,
-    /// The latency that the window aims for.
-    pub(super) target: Duration,
+    pub(super) aim: Aim,
     /// Limit on the items in flight, whatever they weigh.
     pub(super) running_max: u64,
     /// Limit on the bytes of the bodies and expected answers in flight.
     pub(super) bytes_max: u64,
     /// Limit on the requests that a new one may have to wait for.
     pub(super) waiting_max: usize,
+    pub(super) members: Members,
+}
+
+/// The requests that a gate is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Members {
+    /// A family, or a class that goes to no single node.
+    Own,
+    /// A class at one node, while that is not congested or the class is quick. `in_flight_min` sizes the gates that it has otherwise.
+    AtNode { sort: Sort, kind: Tenant, in_flight_min: u64 },
+    /// The classes that flood a congested node.
+    Flood,
+    /// The other classes that are slow at that node.
+    Bystanders,
 }
 
 /// The size of a request.
@@ -57,6 +72,8 @@ pub(super) struct Grant {
     pub(super) size: Size,
     /// The weight that counted against the window when it began.
     pub(super) load: u64,
+    /// The items that were running then.
+    pub(super) others: u64,
 }
 
 #[derive(Debug)]
@@ -91,6 +108,10 @@ pub(super) struct AdmissionGate {
     rate: f64,
     observed_at: BootInstant,
     answered_at: Option<BootInstant>,
+    /// The time of its class's last answer, at whichever gate, if that was quick.
+    quick_at: Option<BootInstant>,
+    /// True if its class's last request went to a shared gate. The window then stays, so that those who still wait here get through.
+    is_left: bool,
     overload: Option<Box<Overload>>,
 }
 
@@ -103,10 +124,30 @@ pub(super) struct Abandoned {
     pub(super) until: BootInstant,
 }
 
+impl Grant {
+    pub(super) fn sample(self, took: Duration, is_answered: bool, distance: Duration) -> Sample {
+        Sample { load: self.load, others: self.others, weight: self.size.weight, took, is_answered, distance }
+    }
+}
+
+impl Bounds {
+    /// Only its window bounds such a gate.
+    pub(super) fn new(range: Range, latency_target: Duration) -> Self {
+        Self {
+            range,
+            aim: Aim::new(latency_target),
+            running_max: u64::MAX,
+            bytes_max: u64::MAX,
+            waiting_max: usize::MAX,
+            members: Members::Own,
+        }
+    }
+}
+
 impl AdmissionGate {
     pub(super) fn new(bounds: Bounds, now: BootInstant) -> Self {
         let (queue, running, held, answer_bytes, rate, answered_at, overload) = Default::default();
-        let window = Window::new(bounds.range, bounds.target);
+        let window = Window::new(bounds.range, bounds.aim);
         Self {
             bounds,
             window,
@@ -120,6 +161,8 @@ impl AdmissionGate {
             rate,
             observed_at: now,
             answered_at,
+            quick_at: None,
+            is_left: false,
             overload,
         }
     }
@@ -129,6 +172,10 @@ impl AdmissionGate {
         self.running as usize + self.queue.len()
     }
 
+    pub(super) fn members(&self) -> Members {
+        self.bounds.members
+    }
+
     /// The window, if it is smaller than usual and has been in use `since` then.
     pub(super) fn cut_limit(&self, since: BootInstant) -> Option<u64> {
         (self.window.is_cut() && self.observed_at >= since).then(|| self.window.limit())
@@ -136,6 +183,28 @@ impl AdmissionGate {
 
     pub(super) fn has_answered_since(&self, time: BootInstant) -> bool {
         self.answered_at > Some(time)
+    }
+
+    pub(super) fn is_demand_usual(&self) -> bool {
+        match self.bounds.members {
+            Members::Own | Members::AtNode { .. } => self.trend.is_usual(),
+            Members::Flood => false,
+            Members::Bystanders => true,
+        }
+    }
+
+    /// Notes that the last arrival has gone on to a shared gate, and how it fares there.
+    pub(super) fn note_move(&mut self, service: Service) {
+        self.trend.note_service(service);
+        self.is_left = true;
+    }
+
+    pub(super) fn note_answer(&mut self, is_quick: bool, now: BootInstant) {
+        self.quick_at = is_quick.then_some(now);
+    }
+
+    pub(super) fn is_quick(&self, now: BootInstant) -> bool {
+        self.quick_at.is_some_and(|at| now.since(at) < QUICK_FOR)
     }
 
     /// True if the tenant has at least half as much at this gate as the average one.
@@ -159,14 +228,15 @@ impl AdmissionGate {
     }
 
     pub(super) fn count_arrival(&mut self, now: BootInstant) {
-        self.trend.count(now, self.is_full());
+        self.trend.count(now);
+        self.trend.note_service(if self.is_full() { Service::HeldBack } else { Service::Quick });
+        self.is_left = false;
         if self.queue.len() == 0 {
             self.leavers = 0;
         }
 
         while let Some(Abandoned { tenant, grant, began, until }) = self.end_abandoned_if(|first| now >= first.until) {
-            let (load, weight, took) = (grant.load, grant.size.weight, until.since(began));
-            self.observe(tenant, Sample { load, weight, took, is_answered: false, distance: Duration::ZERO }, 0, now);
+            self.observe(tenant, grant.sample(until.since(began), false, Duration::ZERO), 0, now);
         }
     }
 
@@ -245,14 +315,16 @@ impl AdmissionGate {
         }
 
         let demand = match self.overload {
-            _ if self.trend.is_usual() => Demand::Usual,
+            _ if self.is_demand_usual() => Demand::Usual,
             None => Demand::Raised,
             Some(_) => Demand::Excessive,
         };
-        self.window.observe(sample, passed, demand, self.is_full());
+        if !self.is_left {
+            self.window.observe(sample, passed, demand, self.is_full());
+        }
     }
 
-    fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.queue.len() > 0 || self.overload.is_some()
     }
 
@@ -277,11 +349,12 @@ impl AdmissionGate {
     fn start(&mut self, tenant: Tenant, size: Size) -> Grant {
         let size = Size { weight: size.weight + self.answer_bytes / BYTES_PER_WEIGHT, ..size };
         let load = self.load(tenant) + (size.items - 1) * size.weight;
+        let others = self.running + size.items - 1;
 
         self.running += size.items;
         self.held += size.items * size.weight;
         self.queue.hold(tenant, size.items * size.weight);
-        Grant { size, load }
+        Grant { size, load, others }
     }
 
     fn release(&mut self, tenant: Tenant, size: Size) {

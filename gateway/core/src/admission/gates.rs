@@ -1,4 +1,8 @@
 //! A set of [gates](super::gate), which are made when they are first needed, and the [`Slot`] by which a request waits at one.
+//!
+//! No window shrinks below its floor, and the floors of many classes add up to more than a node can finish. So while a node is
+//! [congested](super::congestion), its slow classes leave their own gates. Those that flood it share one gate, which makes the
+//! flood a single class however it is spread. The others share a second one, whose window shrinks only at a higher latency.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,9 +11,13 @@ use berth_shared::seam::{BootInstant, Seams};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
+use super::NODE_BYTES_MAX;
+use super::class::Sort;
+use super::congestion::Congestion;
 use super::fair_queue::Tenant;
-use super::gate::{Abandoned, AdmissionGate, Bounds, Grant, Place, Report, Size};
-use super::window::Sample;
+use super::gate::{Abandoned, AdmissionGate, Bounds, Members, Place, QUICK_FOR, Report, Size};
+use super::trend::Service;
+use super::window::{Range, WAITING_FACTOR};
 use crate::outcomes::IfAbandoned;
 
 /// A window that was cut counts for this long after its last use.
@@ -18,6 +26,9 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(30);
 const STUCK_AFTER: Duration = Duration::from_secs(2);
 /// A gate with fewer requests is never blamed for a lack of places.
 const CROWD_MIN: f64 = 16.0;
+/// The window of a flood. Its floor is low, because those of all gateways add up.
+const FLOOD_WINDOW: Range = Range { floor: 2, start: 512, max: u64::MAX };
+const BYSTANDERS_WINDOW: Range = Range { floor: 16, ..FLOOD_WINDOW };
 
 tokio::task_local! {
     static IS_ADMITTED: ();
@@ -43,6 +54,8 @@ struct Shared {
 #[derive(Debug, Default)]
 struct State {
     gates: HashMap<Key, AdmissionGate>,
+    /// By the hash of the node's address. Those that have ended are dropped when the next one begins.
+    congestions: HashMap<(u64, Sort), Congestion>,
     /// The gates that have requests, and the sum of those.
     active: usize,
     requests: usize,
@@ -52,6 +65,7 @@ struct State {
 pub(super) struct Key {
     /// The hash of the node's address, if all requests go to one.
     pub(super) node: Option<u64>,
+    /// The hash of the class or family, or a small number for a shared gate.
     pub(super) class: u64,
 }
 
@@ -62,6 +76,15 @@ pub(crate) struct Arrival {
     pub(crate) now: BootInstant,
     /// True if it continues work that was admitted before, as a retry does.
     pub(crate) is_admitted: bool,
+}
+
+/// How full the gateway is when a request arrives.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Fullness {
+    /// The share that is free of its last places.
+    pub(super) reserve_left: f64,
+    /// The requests that run at the request's node or wait for it.
+    pub(super) at_node: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,8 +110,23 @@ pub(crate) struct Outcome {
 pub(crate) struct Slot {
     gates: Gates,
     key: Key,
+    /// The gate of its class or family. It differs from `key` at a congested node.
+    own: Key,
+    /// True if its node had no other request when it arrived.
+    was_alone: bool,
     tenant: Tenant,
     place: Place,
+}
+
+impl Key {
+    fn shared(node: u64, sort: Sort, floods: bool) -> Self {
+        Self { node: Some(node), class: 2 * sort as u64 + u64::from(floods) }
+    }
+}
+
+impl Fullness {
+    /// For requests that wait without taking a place.
+    pub(super) const IRRELEVANT: Self = Self { reserve_left: 1.0, at_node: 0 };
 }
 
 impl Gates {
@@ -100,19 +138,31 @@ impl Gates {
     /// they may have.
     pub(super) fn join(
         &self,
-        key: Key,
+        own: Key,
         Arrival { tenant, now, is_admitted }: Arrival,
         size: Size,
-        reserve_left: f64,
+        Fullness { reserve_left, at_node }: Fullness,
         bounds: impl FnOnce() -> Bounds,
     ) -> Result<Slot, Refused> {
-        let mut state = self.0.state.lock();
+        let state = &mut *self.0.state.lock();
         if state.gates.len() - state.active > self.0.idle_max {
             state.gates.retain(|_, gate| gate.len() > 0);
         }
         let crowd = (state.requests / state.active.max(1)) as f64 * reserve_left / 2.0;
-        let gate = state.gates.entry(key).or_insert_with(|| AdmissionGate::new(bounds(), now));
+        let (mut key, mut gate) = (own, state.gates.entry(own).or_insert_with(|| AdmissionGate::new(bounds(), now)));
         gate.count_arrival(now);
+
+        if let (Some(node), Members::AtNode { sort, kind, in_flight_min }) = (own.node, gate.members())
+            && !gate.is_quick(now)
+            && let Some(congestion) = state.congestions.get_mut(&(node, sort)).filter(|known| !known.has_ended(now))
+        {
+            let floods = !gate.is_demand_usual() && congestion.count(kind, own.class, now);
+            key = Key::shared(node, sort, floods);
+            let mut bounds =
+                if floods { self.flood_bounds(congestion, at_node) } else { self.shared_bounds(BYSTANDERS_WINDOW) };
+            bounds.range = bounds.range.at_least(in_flight_min / 4);
+            gate = enter_shared(&mut state.gates, own, key, bounds, now);
+        }
 
         let takes_last_places =
             reserve_left < 1.0 && gate.len() as f64 >= crowd.max(CROWD_MIN) && gate.is_heavy(tenant);
@@ -123,7 +173,22 @@ impl Gates {
 
         let (before, place, after) = (gate.len(), gate.join(tenant, size), gate.len());
         state.recount(before, after);
-        Ok(Slot { gates: self.clone(), key, tenant, place })
+        Ok(Slot { gates: self.clone(), key, own, was_alone: at_node <= 1, tenant, place })
+    }
+
+    /// A flood begins with room for as many requests as have made the node slow, unless that is slow without them.
+    fn flood_bounds(&self, congestion: &Congestion, at_node: u64) -> Bounds {
+        let mut bounds = Bounds { members: Members::Flood, ..self.shared_bounds(FLOOD_WINDOW) };
+        if congestion.is_waiting {
+            bounds.aim.base_factor = WAITING_FACTOR;
+        } else {
+            bounds.range.start = at_node.max(BYSTANDERS_WINDOW.floor);
+        }
+        bounds
+    }
+
+    fn shared_bounds(&self, range: Range) -> Bounds {
+        Bounds { members: Members::Bystanders, bytes_max: NODE_BYTES_MAX, ..Bounds::new(range, self.0.latency_target) }
     }
 
     pub(super) fn count_refusal(&self, key: Key, now: BootInstant) -> Refused {
@@ -142,7 +207,10 @@ impl Gates {
     pub(super) fn cut_limits(&self, now: BootInstant) -> HashMap<u64, u64> {
         let mut limits = HashMap::new();
         for (key, gate) in &self.0.state.lock().gates {
-            if let Some((node, limit)) = key.node.zip(gate.cut_limit(now - REMEMBERED_FOR)) {
+            // Classes leave a shared gate as soon as they are quick, so its window has no chance to recover.
+            let is_shared = matches!(gate.members(), Members::Flood | Members::Bystanders);
+            let since = now - if is_shared { QUICK_FOR } else { REMEMBERED_FOR };
+            if let Some((node, limit)) = key.node.zip(gate.cut_limit(since)) {
                 limits.entry(node).and_modify(|least| *least = limit.min(*least)).or_insert(limit);
             }
         }
@@ -157,6 +225,21 @@ impl Gates {
 }
 
 impl State {
+    fn note_slow_answer(&mut self, (node, sort): (u64, Sort), was_alone: bool, now: BootInstant) {
+        if let Some(congestion) = self.congestions.get_mut(&(node, sort)).filter(|known| !known.has_ended(now)) {
+            return congestion.note_slow_answer(was_alone, now);
+        }
+        self.congestions.retain(|_, known| !known.has_ended(now));
+        self.congestions.insert((node, sort), Congestion::new(was_alone, now));
+
+        // What these have learnt may not hold for the requests of a new congestion.
+        for key in [false, true].map(|floods| Key::shared(node, sort, floods)) {
+            if self.gates.get(&key).is_some_and(|gate| gate.len() == 0) {
+                self.gates.remove(&key);
+            }
+        }
+    }
+
     fn recount(&mut self, before: usize, after: usize) {
         self.requests = self.requests + after - before;
         self.active = self.active + usize::from(after > 0) - usize::from(before > 0);
@@ -205,12 +288,22 @@ impl Slot {
     }
 
     pub(crate) fn observe(&self, Outcome { began, now, answer_bytes, distance }: Outcome) {
-        let Place::Running(Grant { size, load }) = self.place else { return };
-        let is_answered = answer_bytes.is_some();
-        let sample = Sample { load, weight: size.weight, took: now.since(began), is_answered, distance };
-
-        if let Some(gate) = self.gates.0.state.lock().gates.get_mut(&self.key) {
+        let Place::Running(grant) = self.place else { return };
+        let sample = grant.sample(now.since(began), answer_bytes.is_some(), distance);
+        let mut state = self.gates.0.state.lock();
+        if let Some(gate) = state.gates.get_mut(&self.key) {
             gate.observe(self.tenant, sample, answer_bytes.unwrap_or(0) as u64, now);
+        }
+
+        if let Some(node) = self.own.node
+            && let Some(own) = state.gates.get_mut(&self.own)
+            && let Members::AtNode { sort, .. } = own.members()
+        {
+            let is_quick = sample.is_answered && sample.took < distance + self.gates.0.latency_target / 2;
+            own.note_answer(is_quick, now);
+            if !is_quick {
+                state.note_slow_answer((node, sort), self.was_alone, now);
+            }
         }
     }
 
@@ -229,7 +322,8 @@ impl Slot {
         if let Place::Running(grant) = &mut self.place {
             for _ in 1..std::mem::replace(&mut grant.size.items, 1) {
                 let place = Place::Running(*grant);
-                slots.push(Self { gates: self.gates.clone(), key: self.key, tenant: self.tenant, place });
+                let Self { key, own, was_alone, tenant, .. } = self;
+                slots.push(Self { gates: self.gates.clone(), key, own, was_alone, tenant, place });
             }
         }
         slots.push(self);
@@ -250,6 +344,24 @@ impl Drop for Slot {
             state.gates.remove(&self.key);
         }
     }
+}
+
+/// Counts an arrival at the shared gate of this `key`, and tells the class's `own` gate how it fares there.
+fn enter_shared(
+    gates: &mut HashMap<Key, AdmissionGate>,
+    own: Key,
+    key: Key,
+    bounds: Bounds,
+    now: BootInstant,
+) -> &mut AdmissionGate {
+    let service = if gates.get(&key).is_some_and(AdmissionGate::is_full) { Service::HeldBack } else { Service::Slow };
+    if let Some(own) = gates.get_mut(&own) {
+        own.note_move(service);
+    }
+
+    let shared = gates.entry(key).or_insert_with(|| AdmissionGate::new(bounds, now));
+    shared.count_arrival(now);
+    shared
 }
 
 fn refuse(gate: &mut AdmissionGate, tenant: Tenant, now: BootInstant) -> Refused {

@@ -5,10 +5,10 @@
 //!
 //! | | control | test |
 //! | --- | --- | --- |
-//! | 1 | The [`run_queue`], while the gateway lacks processor time. gRPC and the socket ask it before they decode, and a refused socket is read more slowly. | `busy_threads_get_requests_only_as_others_end` |
+//! | 1 | The [`run_queue`], while the gateway lacks processor time. gRPC and the socket ask it before they decode, a refused socket is read more slowly, and new connections wait unread. | `busy_threads_get_requests_only_as_others_end` |
 //! | 2 | The limits that an operator sets for [`callers`] and their [`rate`]. | `each_credential_has_a_quota_of_its_own_and_refusals_spend_it` |
 //! | 3 | Bounds on memory: requests in all, per family and per [node](nodes), batches, buffered pages, and the bytes of a class. | `a_hot_entity_is_429_while_others_are_served`, `batches_leave_half_of_the_permits_to_others`, `a_node_whose_disk_stalls_costs_the_shards_of_others_nothing`, `buffered_pages_are_bounded_over_all_kinds`, `a_class_leaves_room_in_the_connections_queue` |
-//! | 4 | Gates: that of its batch, that of its [family](families) if it is a command, and that of its [`class`]. | `an_admitted_batch_is_finished`, `a_family_gets_the_share_that_it_finishes_quickly`, `a_flood_is_served_at_capacity_whatever_it_costs` |
+//! | 4 | Gates: that of its batch, that of its [family](families) if it is a command, and that of its [`class`], which slow classes [share](gates). | `an_admitted_batch_is_finished`, `a_family_gets_the_share_that_it_finishes_quickly`, `an_overload_costs_only_its_excess_however_it_is_spread` |
 //! | 5 | At the node, bounds on the memory of commands and reads. | `node/tests/whole/admission.rs` |
 //! | 6 | At the owner, a command is shed if it cannot start in time, or would not behind slow scripts. | `waiting_commands_are_shed_before_their_deadline`, `excess_of_several_slow_families_is_an_overload` |
 //!
@@ -16,6 +16,7 @@
 
 pub(crate) mod callers;
 mod class;
+mod congestion;
 mod fair_queue;
 mod families;
 mod gate;
@@ -25,6 +26,7 @@ mod overload;
 pub(crate) mod rate;
 mod run_queue;
 mod trend;
+mod usage;
 mod window;
 
 use std::hash::{BuildHasher, Hash};
@@ -42,8 +44,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use class::BYTES_PER_WEIGHT;
 use families::Families;
-use gate::{Bounds, Size};
-use gates::{Gates, Key};
+use gate::{Bounds, Members, Size};
+use gates::{Fullness, Gates, Key};
 use nodes::NodePermits;
 use run_queue::RunQueue;
 use window::Range;
@@ -212,17 +214,18 @@ impl Admission {
         shards: impl FnOnce() -> usize,
     ) -> Result<Slot, Refused> {
         let bounds = || {
-            let shards = shards().max(1) as u64;
-            let floor = SHARD_WINDOW_MIN.max(self.config.in_flight_min as u64 / shards);
+            let (shards, in_flight_min) = (shards().max(1) as u64, self.config.in_flight_min as u64);
+            let floor = SHARD_WINDOW_MIN.max(in_flight_min / shards);
             let sharing = shards.min(SHARING_SHARDS_MAX);
             let range = Range { floor, start: floor.max(NODE_WINDOW / sharing), max: u64::MAX };
-            Bounds { bytes_max: NODE_BYTES_MAX / sharing, ..self.bounds(range) }
+            let members = Members::AtNode { sort: class.sort, kind: self.tenant(class.kind), in_flight_min };
+            Bounds { bytes_max: NODE_BYTES_MAX / sharing, members, ..self.bounds(range) }
         };
         let size = Size { items: 1, weight: 1 + body_bytes as u64 / BYTES_PER_WEIGHT };
         let reserve_left = self.reserve_left().min(reserve_left(node.taken(), self.config.in_flight_per_node_max));
 
         let key = Key { node: Some(node.node_hash()), ..self.key(class) };
-        self.classes.join(key, arrival, size, reserve_left, bounds)
+        self.classes.join(key, arrival, size, Fullness { reserve_left, at_node: node.taken() as u64 }, bounds)
     }
 
     /// Brings a listing, a query, totals or a page of the feed to the gate of its class. It has one gate for all nodes, so that no
@@ -230,7 +233,7 @@ impl Admission {
     pub(crate) fn join_search(&self, class: Class<'_>, arrival: Arrival) -> Result<Slot, Refused> {
         let running_max = SEARCH_WINDOW.max / 2;
         let bounds = || Bounds { running_max, waiting_max: SEARCHES_WAITING_MAX, ..self.bounds(SEARCH_WINDOW) };
-        self.classes.join(self.key(class), arrival, Size { items: 1, weight: 1 }, 1.0, bounds)
+        self.classes.join(self.key(class), arrival, Size { items: 1, weight: 1 }, Fullness::IRRELEVANT, bounds)
     }
 
     /// Brings a batch to its gate, with the `items` that it can run at once. It may get fewer, because the batches of one class
@@ -243,7 +246,7 @@ impl Admission {
             waiting_max: running_max.div_ceil(2).max(16) as usize,
             ..self.bounds(BATCH_WINDOW)
         };
-        self.classes.join(self.key(class), arrival, size, 1.0, bounds)
+        self.classes.join(self.key(class), arrival, size, Fullness::IRRELEVANT, bounds)
     }
 
     /// Counts a search that a bound on memory has refused before its gate, so that it is reported like the gate's own refusals.
@@ -298,13 +301,7 @@ impl Admission {
     }
 
     fn bounds(&self, range: Range) -> Bounds {
-        Bounds {
-            range,
-            target: self.config.latency_target,
-            running_max: u64::MAX,
-            bytes_max: u64::MAX,
-            waiting_max: usize::MAX,
-        }
+        Bounds::new(range, self.config.latency_target)
     }
 }
 

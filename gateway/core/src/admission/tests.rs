@@ -1,5 +1,7 @@
 //! Gates in front of a model of a node, which does one request at a time and then waits for its disk.
 
+mod floods;
+
 use berth_shared::seam::Seams;
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{FutureExt, StreamExt};
@@ -228,13 +230,15 @@ async fn slow_disks_and_distance_are_no_overload() {
 #[tokio::test(start_paused = true)]
 async fn a_family_gets_the_share_that_it_finishes_quickly() {
     let world = World::new(0);
-    for (entity_share, round_trip, millis, has_competition, expected) in [
-        (None, RoundTrip::ZERO, 2, true, 64),
-        (None, RoundTrip::ZERO, 200, true, 4),
-        (None, RoundTrip::ZERO, 200, false, 64),
-        (None, RoundTrip::MAX, 200, true, 64),
-        (Some(4), RoundTrip::MAX, 2, true, 4),
-        (Some(4), RoundTrip::ZERO, 2, false, 64),
+    // Each command works for some milliseconds, behind the others, and then waits.
+    for (entity_share, round_trip, (work, wait), has_competition, expected) in [
+        (None, RoundTrip::ZERO, (0, 2), true, 64..=64),
+        (None, RoundTrip::ZERO, (0, 200), true, 64..=64),
+        (None, RoundTrip::ZERO, (50, 2), true, 4..=8),
+        (None, RoundTrip::ZERO, (50, 2), false, 64..=64),
+        (None, RoundTrip::MAX, (50, 2), true, 64..=64),
+        (Some(4), RoundTrip::MAX, (0, 2), true, 4..=4),
+        (Some(4), RoundTrip::ZERO, (0, 2), false, 64..=64),
     ] {
         let admission = Admission::new(Config { entity_share, ..CONFIG }, world.seams.clock.clone());
         drop(admission.join_family(world.arrival(has_competition.into()), round_trip));
@@ -245,7 +249,9 @@ async fn a_family_gets_the_share_that_it_finishes_quickly() {
             let (_running, began) = (running.clone(), world.seams.clock.now());
             let count = (Arc::strong_count(&running) - 1).max(*most.lock());
             *most.lock() = count;
-            world.seams.spawner.sleep(Duration::from_millis(millis)).await;
+            let done = began.max(*world.busy_until.lock()) + Duration::from_millis(work);
+            *world.busy_until.lock() = done;
+            world.seams.spawner.sleep(done.since(began) + Duration::from_millis(wait)).await;
             slot.observe(Outcome {
                 began,
                 now: world.seams.clock.now(),
@@ -254,7 +260,8 @@ async fn a_family_gets_the_share_that_it_finishes_quickly() {
             });
         };
         (0..300).map(command).collect::<FuturesUnordered<_>>().count().await;
-        assert_eq!(*most.lock(), expected, "{entity_share:?}, {round_trip:?}, {millis} ms, {has_competition}");
+        let (most, case) = (*most.lock(), (entity_share, round_trip, work, wait, has_competition));
+        assert!(expected.contains(&most), "{case:?}: {most}");
     }
 }
 
@@ -264,12 +271,12 @@ proptest! {
     fn no_waiter_is_forgotten(steps in prop::collection::vec((0..3_u8, 0..3_u64, 1..5_u64, any::<usize>()), 0..200)) {
         let (gates, key) = (Gates::new(CONFIG.latency_target, 0), Key { node: None, class: 0 });
         let range = Range { floor: 8, start: 8, max: 8 };
-        let bounds = Bounds { range, target: CONFIG.latency_target, running_max: 6, bytes_max: u64::MAX, waiting_max: usize::MAX };
+        let bounds = Bounds { running_max: 6, ..Bounds::new(range, CONFIG.latency_target) };
         let mut slots: Vec<Slot> = Vec::new();
         for (step, tenant, items, place) in steps {
             if step > 0 {
                 let arrival = Arrival { tenant, now: BootInstant(0), is_admitted: false };
-                slots.extend(gates.join(key, arrival, Size { items, weight: 1 }, 1.0, || bounds).unwrap().split());
+                slots.extend(gates.join(key, arrival, Size { items, weight: 1 }, Fullness::IRRELEVANT, || bounds).unwrap().split());
             } else if !slots.is_empty() {
                 slots.remove(place % slots.len());
             }
