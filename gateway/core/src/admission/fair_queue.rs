@@ -99,12 +99,11 @@ impl<T> FairQueue<T> {
     }
 
     /// Removes a waiter that has given up.
-    pub(super) fn remove(&mut self, tenant: Tenant, number: Number) {
+    pub(super) fn remove(&mut self, tenant: Tenant, number: Number) -> Option<T> {
         self.change(tenant, |account| {
-            if let Ok(place) = account.waiting.binary_search_by_key(&number, |(number, _)| *number) {
-                account.waiting.remove(place);
-            }
-        });
+            let place = account.waiting.binary_search_by_key(&number, |(number, _)| *number).ok()?;
+            account.waiting.remove(place).map(|(_, waiter)| waiter)
+        })
     }
 
     pub(super) fn hold(&mut self, tenant: Tenant, weight: u64) {

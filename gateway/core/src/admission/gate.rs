@@ -275,7 +275,7 @@ impl AdmissionGate {
             Place::Running(grant) => self.release(tenant, grant.size),
             Place::Waiting(number, grant) => match grant.try_recv() {
                 Ok(grant) => self.release(tenant, grant.size),
-                Err(_) => self.queue.remove(tenant, *number),
+                Err(_) => drop(self.queue.remove(tenant, *number)),
             },
         }
         self.start_waiters();

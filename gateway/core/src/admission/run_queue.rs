@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::fair_queue::{FairQueue, Number, Tenant};
+use crate::outcomes::PATIENCE_MIN;
 
 /// The interval at which the threads are looked at.
 const TICK: Duration = Duration::from_millis(100);
@@ -36,6 +37,8 @@ const PERIOD_TICKS: u64 = 5;
 const WAITING_MIN: usize = 32;
 /// While other requests wait, one in this many turns goes to a refusal.
 const TURNS_PER_REFUSAL: u64 = 8;
+/// The patience of a client that has given up its wait is remembered for this long.
+const PATIENCE_REMEMBERED_FOR: Duration = Duration::from_secs(10);
 
 /// What becomes of the requests that the gateway has no time for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,6 +78,8 @@ struct State {
     now: BootInstant,
     busy_period: Option<u64>,
     refused_at: Option<BootInstant>,
+    /// When a client has last given up its wait, and how long that had taken.
+    last_leaver: Option<(BootInstant, Duration)>,
 }
 
 #[derive(Debug)]
@@ -106,7 +111,7 @@ enum Place {
 
 impl RunQueue {
     pub(super) fn new(waiters_max: usize, wait_max: Duration) -> Self {
-        let (waiting, overdue, running, ticks, turns, busy_period, refused_at) = Default::default();
+        let (waiting, overdue, running, ticks, turns, busy_period, refused_at, last_leaver) = Default::default();
         let state = State {
             limit: LIMIT_START,
             waiting,
@@ -117,6 +122,7 @@ impl RunQueue {
             now: BootInstant(0),
             busy_period,
             refused_at,
+            last_leaver,
         };
         let (is_active, next_look) = Default::default();
         Self(Arc::new(Shared { waiters_max, wait_max, is_active, next_look, state: Mutex::new(state) }))
@@ -165,9 +171,14 @@ impl RunQueue {
         self.0.is_active.load(Ordering::Relaxed)
     }
 
-    /// Limit on the new connections whose first request has not ended. It lets as many wait here as run.
+    /// Limit on the new connections whose first request has not ended. It lets as many wait here as run, and only a few while the
+    /// queue is about to outlast its clients. Each connection that is kept makes the queue longer.
     pub(crate) fn starting_max(&self) -> usize {
-        if self.is_active() { self.0.state.lock().limit.saturating_mul(2) } else { usize::MAX }
+        if !self.is_active() {
+            return usize::MAX;
+        }
+        let state = self.0.state.lock();
+        if state.tries_patience() { state.limit / 4 } else { state.limit.saturating_mul(2) }
     }
 
     /// True if the threads have been busy for most of the recent ticks.
@@ -244,6 +255,21 @@ impl State {
         refuses
     }
 
+    /// True if the next request has waited half as long as a client that has recently given up.
+    fn tries_patience(&self) -> bool {
+        let (Some((left_at, patience)), Some((_, next))) = (self.last_leaver, self.waiting.peek()) else {
+            return false;
+        };
+        self.now.since(left_at) < PATIENCE_REMEMBERED_FOR && self.now.since(next.since) > patience / 2
+    }
+
+    fn leave(&mut self, tenant: Tenant, number: Number) {
+        let waited = self.waiting.remove(tenant, number).map(|waiter| self.now.since(waiter.since));
+        if let Some(waited) = waited.filter(|waited| *waited >= PATIENCE_MIN) {
+            self.last_leaver = Some((self.now, waited));
+        }
+    }
+
     fn has_stayed_busy(&mut self, busy_period: Option<u64>) -> bool {
         std::mem::replace(&mut self.busy_period, busy_period) == busy_period && busy_period.is_some()
     }
@@ -304,7 +330,7 @@ impl Drop for Turn {
                 grant.close();
                 match grant.try_recv() {
                     Ok(grant) => state.finish(grant),
-                    Err(_) => state.waiting.remove(*tenant, *number),
+                    Err(_) => state.leave(*tenant, *number),
                 }
             }
         }

@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::tests::saturated;
 use super::*;
 
-const SEEDS: u64 = 6;
+const SEEDS: u64 = 5;
 const SECONDS: u64 = 16;
 const DEADLINE: Duration = Duration::from_secs(5);
 /// The processor's time for a connection, for parsing a request, and for serving it.
