@@ -79,7 +79,7 @@ class Measured(NamedTuple):
     processor_micros: float  # per request
     p50_ms: float
     p99_ms: float
-    commands_per_entry: float
+    records_per_entry: float
     refused: int
 
 
@@ -110,9 +110,9 @@ class Contender:
             figures = self.drive_wrk(case.load, case.connections, options.seconds)
         self.system.finish_deferred_work()
 
-        seconds, entries, commands = (now - then for now, then in zip(self.system.usage(), before, strict=True))
+        seconds, entries, records = (now - then for now, then in zip(self.system.usage(), before, strict=True))
         requests, p50_ms, p99_ms = figures["requests"], figures["p50"] / 1000, figures["p99"] / 1000
-        per_second, per_entry = requests * 1e6 / figures["micros"], commands / max(entries, 1)
+        per_second, per_entry = requests * 1e6 / figures["micros"], records / max(entries, 1)
         return Measured(per_second, seconds * 1e6 / requests, p50_ms, p99_ms, per_entry, figures.get("refused", 0))
 
     def drive_wrk(self, load: str, connections: int, seconds: int) -> dict[str, int]:
@@ -170,7 +170,7 @@ def compare(contenders: list[Contender], options: argparse.Namespace) -> None:
                 rounds[case, place].append(contenders[place].measure(case, number, options))
 
     titles = ["requests/s", "× the first", "processor µs", "× the first", "× the floor", "p50, ms", "p99, ms", "× the first"]
-    titles += ["commands per entry", "refused"]
+    titles += ["records per entry", "refused"]
     print(f"| load, connections | build | {' | '.join(titles)} |\n| --- | --- |{' ---: |' * len(titles)}")
     for case in cases:
         for place, contender in enumerate(contenders):
@@ -180,7 +180,7 @@ def compare(contenders: list[Contender], options: argparse.Namespace) -> None:
             cells = [case.name, contender.name, f"{middle.per_second:,.0f}", ratio(own, first, "per_second")]
             cells += [f"{middle.processor_micros:.0f}", ratio(own, first, "processor_micros"), ratio(own, floor, "processor_micros")]
             cells += [f"{middle.p50_ms:.2f}", f"{middle.p99_ms:.1f}", ratio(own, first, "p99_ms")]
-            cells += [f"{middle.commands_per_entry:.1f}" if middle.commands_per_entry else "", str(sum(each.refused for each in own))]
+            cells += [f"{middle.records_per_entry:.1f}" if middle.records_per_entry else "", str(sum(each.refused for each in own))]
             print(f"| {' | '.join(cells)} |", flush=True)
 
 

@@ -15,7 +15,7 @@ class Usage(NamedTuple):
 
     processor_seconds: float
     entries: float = 0
-    commands: float = 0
+    records: float = 0
 
 
 class Berth:
@@ -25,8 +25,8 @@ class Berth:
         self.client = stack.enter_context(Cluster(Shape(programs, node_settings=settings)))
 
     def usage(self) -> Usage:
-        entries, commands = (self._total(f"berth_node_batch_records_{part}", default=0) for part in ("count", "sum"))
-        return Usage(sum(process.processor_seconds() for process in self.client.processes), entries, commands)
+        entries, records = (self._total(f"berth_node_batch_records_{part}", default=0) for part in ("count", "sum"))
+        return Usage(sum(process.processor_seconds() for process in self.client.processes), entries, records)
 
     def finish_deferred_work(self) -> None:
         """Waits until the stores are flushed, so that this work counts, and disturbs no other system's turn."""
