@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use berth_shared::cluster_version::ClusterVersion;
@@ -138,8 +139,9 @@ fn need(seen: Seen<'_>, version: ClusterVersion) -> Option<Need> {
     (stored_bytes > replicas as u128 * u128::from(shard_bytes)).then_some(Need::Data(ByteSize(shard_bytes)))
 }
 
-fn has_enough_for_fair_shares(seen: Seen<'_>) -> bool {
-    has_fair_shares(seen.plan.shards(), &known(seen).map(|facts| facts.weight).collect::<Vec<_>>())
+fn has_enough_for_fair_shares(Seen { plan, members, .. }: Seen<'_>) -> bool {
+    let weight = |node| members.get(node).map_or(NonZeroU32::MIN, |member| member.facts.weight);
+    has_fair_shares(plan.shards(), &plan.members().iter().map(|planned| weight(planned.node)).collect::<Vec<_>>())
 }
 
 /// The facts of the plan's members, as far as gossip has them.
