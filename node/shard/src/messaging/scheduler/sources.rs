@@ -26,6 +26,8 @@ pub(super) struct Sources {
 struct Seen {
     /// The messages of this source since the backlog last had none of them.
     messages: usize,
+    /// All of its messages since the backlog began.
+    total: usize,
     /// The number of its newest message, counted from 1.
     newest: usize,
     /// Its messages since the last review.
@@ -39,14 +41,17 @@ impl Sources {
         self.added += 1;
         let seen = self.seen.entry(source).or_default();
         if seen.newest <= self.finished {
-            *seen = Seen::default();
+            (seen.messages, seen.is_blamed) = (0, false);
         }
-        *seen = Seen { messages: seen.messages + 1, newest: self.added, recent: seen.recent + 1, ..*seen };
+        seen.messages += 1;
+        seen.total += 1;
+        seen.recent += 1;
+        seen.newest = self.added;
 
         if self.seen.len() == 2 * KEPT {
-            let mut present: Vec<_> = self.present().collect();
-            present.sort_unstable_by_key(|(_, messages)| Reverse(*messages));
-            let largest: BTreeSet<Source> = present.into_iter().take(LARGEST_KEPT).map(|(source, _)| source).collect();
+            let mut totals: Vec<_> = self.totals().collect();
+            totals.sort_unstable_by_key(|(_, total)| Reverse(*total));
+            let largest: BTreeSet<Source> = totals.into_iter().take(LARGEST_KEPT).map(|(source, _)| source).collect();
 
             let mut numbers: Vec<usize> = self.seen.values().map(|seen| seen.newest).collect();
             numbers.sort_unstable();
@@ -79,10 +84,15 @@ impl Sources {
 
     /// The sources to hold back, each with its number of messages.
     pub(super) fn within(&self, reach: Reach) -> impl Iterator<Item = (Source, usize)> {
-        let causes = main_families(self.present(), 1);
+        // Sources whose messages have run count too. Otherwise, those who had only queued behind them would now be the largest.
+        let causes = main_families(self.totals(), 1);
         self.present().filter(move |(source, _)| {
             reach == Reach::Similar || causes.contains(&source.family()) || self.seen[source].is_blamed
         })
+    }
+
+    fn totals(&self) -> impl Iterator<Item = (Source, usize)> {
+        self.seen.iter().map(|(source, seen)| (*source, seen.total))
     }
 
     /// The sources of waiting messages, each with its number of messages.

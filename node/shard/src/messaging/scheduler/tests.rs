@@ -159,7 +159,8 @@ struct Booked {
 fn book(commands: impl Fn(u32) -> Vec<(u32, usize)>) -> Booked {
     let (mut forecast, ledger, mut booked) = (Forecast::default(), key("ledger", "platform"), Booked::default());
     let (mut pressures, mut waiting) = ([BackPressure::default(), BackPressure::default()], 0);
-    let source = |family| Source(1, xxhash_rust::xxh3::xxh3_64(ledger.as_str().as_bytes()) as u32, family);
+    let hash = |bytes: &[u8]| xxhash_rust::xxh3::xxh3_64(bytes) as u32;
+    let source = |family: u32| Source(1, hash(ledger.as_str().as_bytes()), hash(&family.to_le_bytes()));
 
     for second in 0..600 {
         let now = BootInstant(0) + Duration::from_secs(second.into());
