@@ -124,7 +124,7 @@ export function shardTable({ cluster, shards }, name) {
         { scope: "row" },
         h("a", { href: link(["cluster"], { shard: shard.shard }), "aria-label": `Shard ${shard.shard}` }, shard.shard),
       ),
-      h("td", null, shard.owner ? name(shard.owner) : h("span.error", null, "No owner")),
+      h("td", null, shard.owner ? h("span.name", null, name(shard.owner)) : h("span.error", null, "No owner")),
       h(
         "td.muted",
         null,
@@ -219,6 +219,7 @@ function nodeCard(member, replicas, view) {
       ),
       member.machine && member.machine !== view.name(key) && h("span.machine", null, `On ${member.machine}`),
       h("span.load", null, loadOf(member)),
+      member.answered && member.load && h("span.load", null, `Entity cache: ${bytes(member.load.residentBytes)}`),
       load && loadMeter(load),
     ),
     view.controls.buttonsOf(member.address),
@@ -260,11 +261,5 @@ function stateBadge({ answered, state }, local) {
 /** @param {Member} member */
 function loadOf({ answered, load, suspectedSince }) {
   if (!answered) return suspectedSince && ["Silent since ", time(suspectedSince)];
-  if (!load) return null;
-  const cache = h(
-    "span.name",
-    { title: "The entities in memory. The process uses more." },
-    `${bytes(load.residentBytes)} cached`,
-  );
-  return [`${rate(load.requestsPerSecond)} req/s · ${load.cpuPercent}% CPU · `, cache];
+  return load && `${rate(load.requestsPerSecond)} req/s · ${load.cpuPercent}% CPU`;
 }
