@@ -141,7 +141,7 @@ def test_the_dockerfile_describes_the_same_image(image, tmp_path):
 
 @covers("berth", "berth call", "berth get", "berth history", "berth find", "berth k6", "berth logs", "berth undelete", "berth split",
         "berth calls", "berth calls release", "berth calls end", "berth penalties", "berth penalties lift",
-        "berth node", "berth node add", "berth node kill", "berth node start", "berth node drain")  # fmt: skip
+        "berth node", "berth node add", "berth node kill", "berth node start", "berth node drain", "berth runbook")  # fmt: skip
 def test_the_development_cluster_takes_all_commands(shell):
     container = shell()
     container.serve("--data /data --shards 1")
@@ -151,6 +151,7 @@ def test_the_development_cluster_takes_all_commands(shell):
         container.run(f"berth {line}", says="7")
     container.run("berth k6 /data/k6")
     container.run("berth logs")
+    container.run("berth runbook disk-full", says="store.reserve")
     public = int(container.container.variables["BERTH_URL"].rpartition(":")[2])
     assert ask(public, "DELETE", "/v1/entities/counter/a").status == 204
     container.run("berth undelete counter/a --confirm")
