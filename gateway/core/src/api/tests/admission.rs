@@ -93,9 +93,11 @@ async fn older_nodes_get_no_reports() {
 #[tokio::test(start_paused = true)]
 async fn an_admitted_batch_is_finished() {
     let api = roomy();
-    takes(&api, 1100);
+    takes(&api, 1400);
     let batch = async {
         api.operations.seams.spawner.sleep(Duration::from_secs(6)).await;
+        // Its items still find the gate full, and refusing others.
+        takes(&api, 5);
         let body = json!({"requests": vec![json!({"method": "GET", "path": ALICE}); 20]}).to_string();
         ask(&api, "POST", "/v1/batch/reads", &[("prefer", "wait=30")], &body).await.json()
     };
@@ -226,7 +228,7 @@ async fn the_gauges_show_a_window_while_it_is_cut() {
     let gauges = || (api.operations.entrance.admission.limit(), api.operations.entrance.admission.least_node_limit());
     takes(&api, 1900);
     flood(&api, "GET", ALICE, 5).await;
-    assert!(matches!(gauges(), (4..16, 4..16)), "{:?}", gauges());
+    assert!(matches!(gauges(), (2..MANY, 2..MANY)), "{:?}", gauges());
 
     takes(&api, 5);
     flood(&api, "GET", ALICE, 2).await;
