@@ -110,11 +110,7 @@ impl Engine for Pool {
     }
 
     fn remember(&self, erasures: u64, notes: Vec<Note<'_>>) {
-        static IS_OFF: std::sync::LazyLock<bool> =
-            std::sync::LazyLock::new(|| std::env::var_os("BERTH_EXPERIMENT_NO_GUESSES_SERVICE_HOST").is_some());
-        if !*IS_OFF {
-            self.0.books.remember(erasures, notes);
-        }
+        self.0.books.remember(erasures, notes);
     }
 
     fn forget(&self) {
