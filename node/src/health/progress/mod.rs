@@ -80,7 +80,10 @@ impl Sources {
     fn replicas(&self, (leaving, arriving): &mut (Countdown, Countdown)) -> Option<Count> {
         let links = &self.standing.links;
         if self.standing.leaves.load(Ordering::Relaxed) {
-            return leaving.count(Work::Drain, links.shard_table.all().len());
+            // A replaced replica is deleted only some seconds later, and may hear nothing after the joint configuration.
+            let statuses = links.shard_table.all().into_iter().map(|hosted| hosted.group.status());
+            let needed = statuses.filter(|status| status.voters.contains(&links.node) && !status.is_joint);
+            return leaving.count(Work::Drain, needed.count());
         }
 
         let votes = |shard: &ShardId| {
