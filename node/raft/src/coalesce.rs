@@ -28,7 +28,6 @@ pub(super) struct Coalesced<S, R: Runtime> {
     held: Option<Held<R>>,
     /// Index of a split that was sent, until its commit is.
     split: Option<LogIndex>,
-    told: (Option<super::RaftLogId>, BootInstant),
     seams: Seams,
 }
 
@@ -40,7 +39,7 @@ struct Held<R: Runtime> {
 
 impl<S: Stream, R: Runtime> Coalesced<S, R> {
     pub(super) fn new(requests: S, seams: Seams) -> Self {
-        Self { requests: requests.fuse(), held: None, split: None, told: (None, BootInstant(0)), seams }
+        Self { requests: requests.fuse(), held: None, split: None, seams }
     }
 
     /// True if `request` has no entries, and is not the first to tell that a split is committed.
@@ -75,17 +74,8 @@ where
                     Some(held) => held.request = request,
                     None => this.held = Some(Held { request, until: None }),
                 },
-                Poll::Ready(Some(mut request)) => {
+                Poll::Ready(Some(request)) => {
                     this.held = None;
-                    if let Some(millis) = berth_node_shard::experiment::knob(11) {
-                        let (now, last) = (this.seams.clock.now(), request.entries.last().map(|entry| entry.log_id));
-                        if now < this.told.1 && request.leader_commit < last {
-                            request.leader_commit = this.told.0;
-                        } else {
-                            let until = BootInstant((now.0 + 1).next_multiple_of(millis * 1_000_000));
-                            this.told = (request.leader_commit, until);
-                        }
-                    }
                     return Poll::Ready(Some(request));
                 }
                 Poll::Ready(None) => return Poll::Ready(this.held.take().map(|held| held.request)),

@@ -10,7 +10,6 @@
 //! 4. [`messaging`] and [`maintenance`] are the background tasks. [`table`] has the entry points of a node's shards.
 
 pub mod executor;
-pub mod experiment;
 pub mod group;
 pub mod maintenance;
 pub mod messaging;

@@ -221,10 +221,8 @@ impl Executor {
                     && !self.scheduler.turns().holds_too_much()
                     && self.basis.speculation.in_flight_len() < self.config.batches_in_flight_max);
 
-            let as_before = self.is_paced_as_before();
-            let may_propose = may_decide && self.term.is_some() && !as_before;
-            let is_paced = self.waiter.waits(may_propose, &self.queue, self.scheduler.turns());
-            let decides_again = may_decide && !as_before && !is_paced && !self.queue.is_empty();
+            let is_paced = self.waiter.waits(may_decide && self.term.is_some(), &self.queue, self.scheduler.turns());
+            let decides_again = may_decide && !is_paced && !self.queue.is_empty();
             let must_sweep = !may_decide || self.scheduler.turns().waits_for_slow_job();
             let idle_interval = timing::idle_interval(&self.basis.shard);
 
@@ -261,18 +259,6 @@ impl Executor {
                 () = spawner.sleep(idle_interval), if !must_sweep && !is_paced => self.let_time_pass().await,
             }
         }
-    }
-
-    fn is_paced_as_before(&self) -> bool {
-        let in_flight = self.basis.speculation.in_flight_len();
-        let mut queued = self.queue.upcoming(64).filter_map(Queued::command);
-        crate::experiment::knob(12) == Some(1)
-            && self.term.is_some()
-            && (in_flight > 1 || (in_flight == 1 && !self.queue.is_empty()))
-            && self.config.pacing.as_ref().is_some_and(|pacer| pacer.is_saturated(&self.basis.seams))
-            && (1..64).contains(&self.queue.len())
-            && self.scheduler.turns().len() == 0
-            && !queued.any(|command| command.kind.script().is_some())
     }
 
     /// The present term, if no other node can lead.

@@ -11,7 +11,6 @@ use std::time::Duration;
 use berth_shared::seam::Seams;
 
 use super::saturation::Saturation;
-use crate::experiment::{count, knob};
 
 /// With fewer commands in flight on the whole node, a round would find nothing to combine.
 const COMMANDS_MIN: usize = 6;
@@ -49,14 +48,10 @@ impl Load {
 
     /// The time from one round to the next. `None` if the node is better off without rounds.
     pub(super) fn interval(&self, seams: &Seams) -> Option<Duration> {
-        if self.commands.load(Ordering::Relaxed) < knob(6).map_or(COMMANDS_MIN, |it| it as usize) {
+        if self.commands.load(Ordering::Relaxed) < COMMANDS_MIN {
             return None;
         }
         interval(self.saturation.busy_share(seams), Duration::from_nanos(self.commit_nanos.load(Ordering::Relaxed)))
-    }
-
-    pub(super) fn is_saturated(&self, seams: &Seams) -> bool {
-        self.saturation.busy_share(seams) > 0.5
     }
 
     pub(super) fn count(self: &Arc<Self>, commands: usize) -> Counted {
@@ -68,8 +63,6 @@ impl Load {
 impl Counted {
     /// Notes that the batch has its result after this time.
     pub(super) fn finish(self, took: Duration) {
-        count(8, 1);
-        count(9, took.as_micros() as u64);
         // One shard whose followers hang must not outweigh the others.
         let took = took.min(INTERVAL_MAX).as_nanos() as u64;
 
@@ -86,16 +79,8 @@ impl Drop for Counted {
 }
 
 fn interval(busy_share: f64, commit_time: Duration) -> Option<Duration> {
-    let percent = |number, usual: f64| knob(number).map_or(usual, |it| it as f64 / 100.0);
-    let (least, full) = (percent(2, BUSY_SHARE_MIN), percent(3, BUSY_SHARE_FULL));
-    let longest = knob(5).map_or(INTERVAL_MAX, Duration::from_micros);
-    let need = match knob(0) {
-        Some(0) => return None,
-        Some(2) => return knob(1).map(Duration::from_micros),
-        Some(3) => 1.0,
-        _ => ((busy_share - least) / (full - least)).clamp(0.0, 1.0),
-    };
-    Some(commit_time.mul_f64(need * percent(4, COMMITS_MAX)).min(longest)).filter(|interval| *interval >= INTERVAL_MIN)
+    let need = ((busy_share - BUSY_SHARE_MIN) / (BUSY_SHARE_FULL - BUSY_SHARE_MIN)).clamp(0.0, 1.0);
+    Some(commit_time.mul_f64(need * COMMITS_MAX).min(INTERVAL_MAX)).filter(|interval| *interval >= INTERVAL_MIN)
 }
 
 #[cfg(test)]

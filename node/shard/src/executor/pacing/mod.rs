@@ -30,7 +30,6 @@ use berth_shared::ids::Term;
 use berth_shared::seam::Seams;
 
 use self::load::Load;
-use crate::experiment::{count, knob};
 use crate::group::{Done, Group};
 
 pub use saturation::Saturation;
@@ -73,9 +72,7 @@ impl Pacer {
 
     /// Holds a proposal for the next round. Without rounds it gives it to its group, and then starts them if they are needed.
     pub(super) async fn propose(self: &Arc<Self>, proposal: Proposal, seams: &Seams) {
-        if knob(13) != Some(1)
-            && let Some(next) = &mut *self.next.lock()
-        {
+        if let Some(next) = &mut *self.next.lock() {
             return next.held.push(proposal);
         }
         self.send(proposal, seams).await;
@@ -87,10 +84,6 @@ impl Pacer {
             drop(next);
             seams.for_consensus().spawner.spawn(self.clone().run(interval, seams.clone()));
         }
-    }
-
-    pub(super) fn is_saturated(&self, seams: &Seams) -> bool {
-        self.load.is_saturated(seams)
     }
 
     /// Asks for a call in the next round. `None` without rounds. If they end first, the sender is dropped.
@@ -109,11 +102,7 @@ impl Pacer {
             began = seams.clock.now();
 
             // An executor that takes longer, because it reads the disk or runs slow code, joins the round after this one.
-            let limit = interval * knob(7).unwrap_or(50) as u32 / 100;
-            let is_late = seams.spawner.timeout(limit, self.call_waiting()).await.is_none();
-            count(6, 1);
-            count(7, interval.as_micros() as u64);
-            count(10, u64::from(is_late));
+            seams.spawner.timeout(interval / 2, self.call_waiting()).await;
             let held = self.next.lock().as_mut().map(|next| mem::take(&mut next.held));
             for proposal in held.into_iter().flatten() {
                 self.send(proposal, &seams).await;

@@ -10,8 +10,6 @@ use parking_lot::Mutex;
 
 use berth_shared::seam::Seams;
 
-use crate::experiment::{count, knob};
-
 /// The length of a probe's sleep.
 const PROBE_TIME: Duration = Duration::from_millis(10);
 /// A probe that wakes this much too late has waited for the processor. Timers themselves are up to 2 ms late.
@@ -58,12 +56,7 @@ impl Saturation {
         seams.spawner.sleep(PROBE_TIME).await;
 
         let took = seams.clock.now().since(began);
-        let (late, runnable) = (took.saturating_sub(PROBE_TIME), seams.spawner.runnable_tasks() as u64);
-        let is_busy = late >= knob(9).map_or(LATE_MIN, Duration::from_micros) || runnable > knob(10).unwrap_or(0);
-        let signs = [true, is_busy, late >= LATE_MIN, runnable > 0, runnable > 3];
-        signs.into_iter().enumerate().for_each(|(number, sign)| count(number, u64::from(sign)));
-        count(5, late.as_micros() as u64);
-        self.record(took, is_busy);
+        self.record(took, took >= PROBE_TIME + LATE_MIN || seams.spawner.runnable_tasks() > 0);
         self.0.lock().is_running = false;
     }
 }

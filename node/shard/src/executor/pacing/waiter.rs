@@ -45,7 +45,7 @@ impl Waiter {
         // The workers of scripts would idle while the executor waits. So only the proposals of their results wait.
         let mut queued = queue.upcoming(BATCH_COMMANDS_ENOUGH).filter_map(Queued::command);
         let mut has_scripts = || turns.len() > 0 || queued.any(|command| command.kind.script().is_some());
-        if queue.len() >= BATCH_COMMANDS_ENOUGH || (crate::experiment::knob(8) != Some(1) && has_scripts()) {
+        if queue.len() >= BATCH_COMMANDS_ENOUGH || has_scripts() {
             self.state = State::Free;
         } else if matches!(self.state, State::Free) {
             self.state = pacer.join().map_or(State::Free, State::Waiting);
