@@ -11,7 +11,7 @@ use berth_node_shard::executor::pacing::{Pacer, Saturation};
 use crate::scripted::{Answered, Ask, Options, Pending, Stage};
 use crate::views::{Painter, deploy_boxes};
 
-/// Longer than any interval between rounds.
+/// Longer than the interval between rounds. That is 6 ms here, and each step of a stage moves the paused clock by 1 ms.
 const ROUND: Duration = Duration::from_millis(20);
 
 /// Three shards of one node, whose commits are slow enough for the longest interval.

@@ -2,7 +2,7 @@
 //!
 //! The interval is a multiple of the time that a commit takes, so it fits fast and slow machines alike. The multiple grows with
 //! the node's [`Saturation`]. Longer intervals save processor time, which lowers the saturation, so the node settles at an
-//! interval that it needs. A slow disk alone causes no wait, and neither do a few clients on a crowded machine.
+//! interval that it needs. A few clients never wait, however crowded the machine is.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -12,17 +12,18 @@ use berth_shared::seam::Seams;
 
 use super::saturation::Saturation;
 
-/// With fewer commands in flight on the whole node, a round would find nothing to combine.
-const COMMANDS_MIN: usize = 6;
-/// A node that is busy for less than this share of the time does not wait.
-const BUSY_SHARE_MIN: f64 = 0.15;
+/// With fewer commands in flight on the whole node, rounds would save too little for the latency that they add.
+const COMMANDS_MIN: usize = 10;
+/// A node that is busy for less than this share of the time does not wait. Probes often meet a waiting task well before
+/// the processor is used up.
+const BUSY_SHARE_MIN: f64 = 0.4;
 /// From this share on, the interval is [`COMMITS_MAX`] times as long as a commit.
-const BUSY_SHARE_FULL: f64 = 0.4;
+const BUSY_SHARE_FULL: f64 = 0.6;
 const COMMITS_MAX: f64 = 2.5;
 /// Timers are not more exact than this.
 const INTERVAL_MIN: Duration = Duration::from_millis(1);
-/// Limit on the interval, however slow commits are.
-const INTERVAL_MAX: Duration = Duration::from_millis(16);
+/// Limit on the interval. Commits on a slow disk would otherwise multiply their own delay.
+const INTERVAL_MAX: Duration = Duration::from_millis(6);
 /// The time of a commit is a moving average over about this many.
 const COMMITS_AVERAGED: u64 = 16;
 
