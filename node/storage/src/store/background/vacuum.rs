@@ -24,7 +24,8 @@ use crate::store::{Config, Error, Shared, generation};
 
 /// Doublings of the pause after failed copies: from a minute to about four hours.
 const BACKOFF_DOUBLINGS_MAX: u32 = 8;
-/// After a count of pages that leads to no copy, the next count waits this many times its duration. After a copy, erasures wait likewise.
+/// After a count of pages that leads to no copy, the next count for the same reason waits this many times its duration. After a copy,
+/// erasures wait likewise.
 const PAUSE_FACTOR: u32 = 100;
 /// An erasure that just misses a copy waits for that one, the pause and the next one, which must take less than a day together
 /// with the wait for its turn.
@@ -57,6 +58,13 @@ struct Due {
     erases: bool,
 }
 
+/// The earliest times for another count of the pages.
+#[derive(Clone, Copy, Debug)]
+struct NextCounts {
+    for_free_space: BootInstant,
+    for_erasures: BootInstant,
+}
+
 /// Name of the new file until it takes the place of `name`.
 pub(in crate::store) fn name_of_next(name: &str) -> String {
     format!("next.{name}")
@@ -65,11 +73,12 @@ pub(in crate::store) fn name_of_next(name: &str) -> String {
 /// Looks every now and then whether a copy is due, and makes it.
 pub(in crate::store) async fn run(shared: Arc<Shared>) {
     let (spawner, interval) = (shared.seams.spawner, shared.config.vacuum_interval);
-    let (mut last, mut next_count, mut failures) = (None, BootInstant(0), 0);
+    let (mut last, mut failures) = (None, 0);
+    let mut next_counts = NextCounts { for_free_space: BootInstant(0), for_erasures: BootInstant(0) };
     loop {
         spawner.sleep(interval).await;
         blocking(&shared, tidy).await;
-        match attempt(&shared, last, &mut next_count).await {
+        match attempt(&shared, last, &mut next_counts).await {
             Ok(None) => {}
             Ok(copied) => (last, failures) = (copied, 0),
             Err(error) => {
@@ -98,9 +107,9 @@ fn tidy(shared: &Shared) {
 async fn attempt(
     shared: &Arc<Shared>,
     last: Option<Copied>,
-    next_count: &mut BootInstant,
+    next_counts: &mut NextCounts,
 ) -> Result<Option<Copied>, Error> {
-    let Some(due) = due(shared, last, next_count).await? else { return Ok(None) };
+    let Some(due) = due(shared, last, next_counts).await? else { return Ok(None) };
     let _turn = match shared.rewrite_turns.get() {
         Some(wait_for_turn) => Some(wait_for_turn().await),
         None => None,
@@ -127,7 +136,7 @@ async fn attempt(
     Ok(Some(Copied { file_bytes, growth, rests_until: shared.seams.clock.now() + pause_after(duration) }))
 }
 
-async fn due(shared: &Arc<Shared>, last: Option<Copied>, next_count: &mut BootInstant) -> Result<Option<Due>, Error> {
+async fn due(shared: &Arc<Shared>, last: Option<Copied>, next_counts: &mut NextCounts) -> Result<Option<Due>, Error> {
     let Config { vacuum_bytes_min, vacuum_factor, dropped_rows_wait, .. } = shared.config;
     let (clock, erasures) = (&shared.seams.clock, *shared.erasures.lock());
     if erasures.waits(clock.wall_micros(), dropped_rows_wait) {
@@ -139,6 +148,7 @@ async fn due(shared: &Arc<Shared>, last: Option<Copied>, next_count: &mut BootIn
     let (bytes, growth) = (shared.file_size.lock().bytes(), shared.counters.growth.load(Ordering::Relaxed));
     let has_changed = |last: Copied| bytes >= last.file_bytes * vacuum_factor.min(2) || growth < last.growth;
     let may_shrink = bytes >= vacuum_bytes_min && last.is_none_or(has_changed);
+    let next_count = if erases { &mut next_counts.for_erasures } else { &mut next_counts.for_free_space };
     let content_bytes = content_if_due(shared, bytes, may_shrink, erases, next_count).await?;
     Ok(content_bytes.map(|content_bytes| Due { content_bytes, erases }))
 }

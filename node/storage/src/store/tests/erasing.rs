@@ -337,18 +337,27 @@ impl Clock for Racing {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_count_of_pages_delays_no_erasure() {
-    let seams = Seams { clock: Arc::new(Racing::default()), ..Seams::simulated(1) };
-    let config = Config { tracks_erasures: true, vacuum_bytes_min: 0, vacuum_factor: 1000, ..Config::default() };
-    let disk = SimulatedDisk::new();
-    let store = with_marks(Store::open(&disk, flushed_journal(), config, seams).await.unwrap());
-    store.write(person(1, "ann")).await.unwrap();
-    store.checkpoint().await.unwrap();
-    minutes(3).await;
-    let copies = store.statistics().vacuums;
-    store.write(erasure(2, "ann")).await.unwrap();
-    minutes(3).await;
-    assert_eq!(store.statistics().vacuums, copies + 1);
-    assert_eq!(disk.files_with(ANN), NOWHERE);
+    for fits_whole_file in [true, false] {
+        let seams = Seams { clock: Arc::new(Racing::default()), ..Seams::simulated(1) };
+        let config = Config { tracks_erasures: true, vacuum_bytes_min: 0, vacuum_factor: 100_000, ..Config::default() };
+        let disk = SimulatedDisk::new();
+        let store = with_marks(Store::open(&disk, flushed_journal(), config, seams).await.unwrap());
+        store.write(person(1, "ann")).await.unwrap();
+        store.write(Changes { shard: ShardId(4), ..changes(1, vec![added("large", 1, 1, 8_000_000)]) }).await.unwrap();
+        store.checkpoint().await.unwrap();
+        if !fits_whole_file {
+            // Only another count can tell that the content fits.
+            disk.set_free(Some(0));
+            disk.set_free(Some(store.shared.lacking_bytes(store.statistics().file_bytes)));
+        }
+        minutes(2).await;
+
+        store.delete(ShardId(4)).await.unwrap();
+        store.write(erasure(2, "ann")).await.unwrap();
+        minutes(3).await;
+        assert_eq!(store.statistics().vacuums, 1, "{fits_whole_file}");
+        assert_eq!(disk.files_with(ANN), NOWHERE);
+    }
 }
 
 #[tokio::test(start_paused = true)]
