@@ -98,6 +98,18 @@ fn refusal(command: &mut Command) -> String {
     message
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_free_space_counts_the_limit() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut node = Process::start(program(&folder.path().join("data")).env("BERTH_STORE__DISK_LIMIT", "900MB"));
+    let admin = node.logged("node started").await["admin"].as_str().unwrap().to_owned();
+    becomes_ready(&admin).await;
+
+    let line = metric(&admin, "berth_node_disk_free_bytes{").await;
+    let free_bytes: f64 = line.rsplit(' ').next().unwrap().parse().unwrap();
+    assert!(0.0 < free_bytes && free_bytes < 900e6, "{line}");
+}
+
 /// Checks that the message is a single line, which names the program and has each of `parts` once.
 fn assert_one_clear_line(message: &str, parts: &[&str]) {
     assert_eq!(message.lines().count(), 1, "{message}");

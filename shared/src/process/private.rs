@@ -58,11 +58,6 @@ fn close(path: &Path, mode: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Free space on the disk of a folder, for users without privileges; 0 if unknown.
-pub fn free_bytes(folder: &Path) -> u64 {
-    space(folder).map_or(0, |(free, _)| free)
-}
-
 /// Bytes that this process may still write to the file system of `folder`, and its size.
 pub fn space(folder: &Path) -> io::Result<(u64, u64)> {
     let disk = rustix::fs::statvfs(folder)?;
