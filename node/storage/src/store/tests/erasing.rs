@@ -348,7 +348,7 @@ async fn a_slow_count_of_pages_delays_no_erasure() {
         if !fits_whole_file {
             // Only another count can tell that the content fits.
             disk.set_free(Some(0));
-            disk.set_free(Some(store.shared.lacking_bytes(store.statistics().file_bytes)));
+            disk.set_free(Some(store.shared.lacking_bytes(store.statistics().file_bytes).unwrap()));
         }
         minutes(2).await;
 
