@@ -50,7 +50,11 @@ impl Client {
 
     /// Reads what follows the group's stored cursors, as a new member would, until the run is `deadline` nanoseconds old.
     pub(super) async fn consume_rest(&mut self, deadline: u64) {
-        for mut position in positions(&self.state(GROUP).await).unwrap_or_default() {
+        let stored = positions(&self.state(GROUP).await);
+        // If faults have met every `sync`, the group may not exist, and a new member would begin at the start.
+        let must_exist = self.history.lock().derived.syncs.iter().any(|sync| sync.answer.is_some());
+        let starts = (0..PARTITIONS).map(|partition| Position { partition, epoch: 0, cursor: String::new() });
+        for mut position in stored.or_else(|| (!must_exist).then(|| starts.collect())).unwrap_or_default() {
             while !self.consume(&mut position, LIMIT_HURRIED).await && self.host.elapsed_nanos() < deadline {}
         }
     }
