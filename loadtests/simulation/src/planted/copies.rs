@@ -9,7 +9,7 @@ use crate::plan::{Action, FOLLOWERS, OWNER, Plan, Stop};
 /// A follower is away twice. The first time, the journal gets long enough to be purged, but stays below half of its limit, so the
 /// follower only catches up. The second time, more than the whole limit is written, so it must get a snapshot.
 pub(super) fn returning_node(seed: u64) -> Plan {
-    let (short, long) = (knob("short", 2000), knob("long", 5000));
+    let (short, long) = (knob("short", 1500), knob("long", 5000));
     let mut plan = Plan::calm(seed, short + long + 4300);
     (plan.style, plan.journal_bytes) = (documents(plan.style), knob("journal_kib", 4096) << 10);
     let follower = FOLLOWERS[0];
