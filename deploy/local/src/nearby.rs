@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 /// The default of `--data`. Commands look in no other folder.
 pub(crate) const DATA: &str = "data";
-const FILE: &str = "addresses.json";
+/// The note replaces a file of this name, and users may have files of their own in a folder called `data`.
+const FILE: &str = ".berth-cluster.json";
 const FILE_BYTES_MAX: u64 = 4096;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -91,7 +91,7 @@ async fn commands_find_the_cluster_of_their_project() {
     assert!(run(&["status", "--help"], &[("BERTH_ADMIN_URL", "http://a:1")]).contains("[default: http://a:1]"));
 
     local.kill();
-    assert!(project.path().join("data/addresses.json").exists());
+    assert!(project.path().join("data/.berth-cluster.json").exists());
     let is_forgotten = || run(&["call", "--help"], &[]).contains("[default: http://127.0.0.1:8080]");
     eventually(async || is_forgotten().then_some(()).ok_or_else(|| "the dead cluster is found".to_owned())).await;
 }
