@@ -544,6 +544,9 @@ function ofOneNode() {
       assert.doesNotMatch(prose, /`|\*|\]\(|\||<!--|## |has moved See/, file);
     }
 
+    await visit(["runbooks", "nothing"]);
+    await page.getByText("This gateway has no such runbook").waitFor();
+
     await visit(["runbooks", "overload"]);
     await page.waitForFunction(() => Math.abs(document.getElementById("overload")?.getBoundingClientRect().top) < 50);
     assert.match(page.url(), /runbooks\/sizing\?section=overload$/);

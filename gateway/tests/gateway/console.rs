@@ -139,6 +139,7 @@ async fn both_ports_lead_to_their_pages_without_a_credential() {
         ("main.js", "text/javascript"),
         ("client/index.js", "text/javascript"),
         ("style.css", "text/css"),
+        ("runbooks/sizing.json", "application/json"),
     ] {
         let answer = ask(&seams, "GET", ADMIN, &format!("/console/{name}"), &[], "").await;
         let header = |name| answer.headers[name].to_str().unwrap();
@@ -146,9 +147,12 @@ async fn both_ports_lead_to_their_pages_without_a_credential() {
         assert!(header("content-security-policy").contains("require-trusted-types-for 'script'"));
         assert!(!header("content-security-policy").contains("unsafe"));
     }
-    for (method, path, status) in
-        [("GET", "/console/nothing.js", 404), ("GET", "/console/api/docs", 404), ("POST", "/console/", 405)]
-    {
+    for (method, path, status) in [
+        ("GET", "/console/nothing.js", 404),
+        ("GET", "/console/runbooks/nothing.json", 404),
+        ("GET", "/console/api/docs", 404),
+        ("POST", "/console/", 405),
+    ] {
         assert_eq!(ask(&seams, method, ADMIN, path, &[], "").await.status, status, "{method} {path}");
     }
     assert_eq!(ask(&seams, "GET", PUBLIC, "/console/api/overview", &[MONITOR], "").await.status, 404);

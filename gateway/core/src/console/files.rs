@@ -55,7 +55,6 @@ const PAGES: &[(&str, &str)] = embed!(
         "kinds.js",
         "local-nodes.js",
         "main.js",
-        "markdown.js",
         "messages.js",
         "notices.js",
         "past.js",
@@ -124,15 +123,19 @@ const CLIENT: &[(&str, &str)] = embed!(
 
 /// Serves the file at `path`, which is relative to `/console/`.
 pub(super) fn answer(path: &str) -> Result<Response<Body>, Problem> {
-    let (name, content) = find(path).ok_or_else(unknown_path)?;
+    let file = match path.strip_prefix("runbooks/") {
+        Some(name) => runbooks::json(name).map(|json| (name, Bytes::from(json))),
+        None => find(path).map(|(name, content)| (name, Bytes::from_static(content.as_bytes()))),
+    };
+    let (name, content) = file.ok_or_else(unknown_path)?;
     let media_type = match name.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",
-        Some("md") => "text/markdown; charset=utf-8",
+        Some("json") => "application/json",
         Some("svg") => "image/svg+xml",
         _ => "text/javascript; charset=utf-8",
     };
-    let mut response = Response::new(Body::new(Bytes::from_static(content.as_bytes())));
+    let mut response = Response::new(Body::new(content));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
     Ok(response)
 }
@@ -140,7 +143,6 @@ pub(super) fn answer(path: &str) -> Result<Response<Body>, Problem> {
 fn find(path: &str) -> Option<(&'static str, &'static str)> {
     let (files, name) = match path.split_once('/') {
         Some(("client", name)) => (CLIENT, name),
-        Some(("runbooks", name)) => (runbooks::PAGES, name),
         _ if path.is_empty() => (PAGES, "index.html"),
         _ => (PAGES, path),
     };

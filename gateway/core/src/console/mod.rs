@@ -7,6 +7,7 @@
 mod access;
 pub(crate) mod activity;
 mod capacity;
+mod elements;
 mod files;
 mod messages;
 mod overview;

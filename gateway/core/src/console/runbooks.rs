@@ -1,6 +1,8 @@
 //! The operator's pages of the manual, embedded in the program, so that a finding's runbook opens without a network, and fits the
 //! release that has made the finding. Pure.
 
+use super::elements;
+
 /// The folder of the pages, with which the `runbook` of a finding begins.
 const FOLDER: &str = "shared/manual/operate/";
 /// Begins a page that only links to its new place.
@@ -12,8 +14,7 @@ macro_rules! embed {
     };
 }
 
-/// Served at `/console/runbooks/NAME`.
-pub(super) const PAGES: &[(&str, &str)] = embed!(
+const PAGES: &[(&str, &str)] = embed!(
     "access.md",
     "all-nodes-lost.md",
     "autoscaling.md",
@@ -74,6 +75,13 @@ pub fn runbook(path: &str) -> Option<&'static str> {
     }
 }
 
+/// Served at `/console/runbooks/NAME.json`: the elements of the page `NAME.md`.
+pub(super) fn json(file: &str) -> Option<String> {
+    let name = file.strip_suffix(".json")?;
+    let (_, page) = PAGES.iter().find(|(known, _)| known.strip_suffix(".md") == Some(name))?;
+    Some(elements::tree(page).to_string())
+}
+
 /// The target of a link such as `sizing.md#overload`.
 fn linked(link: &str) -> Option<&'static str> {
     let (name, anchor) = link.split_once('#').unwrap_or((link, ""));
@@ -82,33 +90,10 @@ fn linked(link: &str) -> Option<&'static str> {
         return Some(page);
     }
 
-    let mut headings = headings(page).skip_while(|heading| anchor_of(heading.title) != anchor);
+    let mut headings = elements::headings(page).into_iter().skip_while(|heading| heading.anchor != anchor);
     let first = headings.next()?;
     let end = headings.find(|heading| heading.level <= first.level).map_or(page.len(), |heading| heading.start);
     Some(&page[first.start..end])
-}
-
-struct Heading<'a> {
-    /// The offset of its line in the page.
-    start: usize,
-    level: usize,
-    title: &'a str,
-}
-
-fn headings(page: &str) -> impl Iterator<Item = Heading<'_>> {
-    let (mut end, mut is_code) = (0, false);
-    page.split_inclusive('\n').filter_map(move |line| {
-        end += line.len();
-        is_code ^= line.starts_with("```");
-        let (marks, title) = line.split_once("# ").filter(|(marks, _)| marks.bytes().all(|byte| byte == b'#'))?;
-        (!is_code).then_some(Heading { start: end - line.len(), level: marks.len() + 1, title })
-    })
-}
-
-/// The anchor that GitHub and the book give a heading.
-fn anchor_of(title: &str) -> String {
-    let title = title.trim().to_lowercase().replace(' ', "-");
-    title.chars().filter(|character| character.is_alphanumeric() || "-_".contains(*character)).collect()
 }
 
 #[cfg(test)]
