@@ -10,8 +10,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.7.0-dev
-    helm.sh/chart: berth-0.7.0-dev
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: berth-0.7.0
 spec:
   podSelector:
     matchLabels:
@@ -45,8 +45,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.7.0-dev
-    helm.sh/chart: berth-0.7.0-dev
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: berth-0.7.0
 spec:
   podSelector:
     matchLabels:
@@ -69,8 +69,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.7.0-dev
-    helm.sh/chart: berth-0.7.0-dev
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: berth-0.7.0
 spec:
   maxUnavailable: 1
   selector:
@@ -91,8 +91,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.7.0-dev
-    helm.sh/chart: berth-0.7.0-dev
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: berth-0.7.0
 spec:
   maxUnavailable: 1
   selector:
@@ -112,8 +112,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.7.0-dev
-    helm.sh/chart: berth-0.7.0-dev
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: berth-0.7.0
   annotations:
     helm.sh/resource-policy: keep
 data:
@@ -136,8 +136,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.7.0-dev
-    helm.sh/chart: berth-0.7.0-dev
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: berth-0.7.0
 spec:
   type: ClusterIP
   selector:
@@ -162,8 +162,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.7.0-dev
-    helm.sh/chart: berth-0.7.0-dev
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: berth-0.7.0
 spec:
   publishNotReadyAddresses: true
   selector:
@@ -185,8 +185,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.7.0-dev
-    helm.sh/chart: berth-0.7.0-dev
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: berth-0.7.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -209,8 +209,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.7.0-dev
-    helm.sh/chart: berth-0.7.0-dev
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: berth-0.7.0
 spec:
   replicas: 2
   selector:
@@ -285,7 +285,7 @@ spec:
             weight: 100
       containers:
         - name: gateway
-          image: berth:0.7.0-dev
+          image: berth:0.7.0
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-gateway]
           env:
@@ -391,10 +391,10 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.7.0-dev
-    helm.sh/chart: berth-0.7.0-dev
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: berth-0.7.0
   annotations:
-    checksum/pods: 3f0c4d9389c2177c7d31f3a956477c128e1ae8693b15a301a53a40981935406a
+    checksum/pods: 38cdddff324119131a87ff59a29445cc351c21e2257ff9d6aa4ef35b33d6b8cc
 spec:
   replicas: 3
   selector:
@@ -473,7 +473,7 @@ spec:
             weight: 100
       containers:
         - name: node
-          image: berth:0.7.0-dev
+          image: berth:0.7.0
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-node]
           env:
@@ -589,8 +589,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: test
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.7.0-dev
-    helm.sh/chart: berth-0.7.0-dev
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: berth-0.7.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
@@ -608,7 +608,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: status
-      image: berth:0.7.0-dev
+      image: berth:0.7.0
       imagePullPolicy: IfNotPresent
       command: [/bin/berth, status, --check, --address, "http://berth-admin:8090", --credential-file, /etc/berth/keys/admin-key]
       env:
