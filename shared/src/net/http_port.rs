@@ -2,6 +2,7 @@
 //! and the time that clients may take to send and to read. Answering is up to the handler, which may also take a
 //! connection over for another protocol.
 
+mod abandoned;
 mod activity;
 mod carrier;
 mod framing;
@@ -37,7 +38,8 @@ use tokio_util::sync::CancellationToken;
 use crate::net::seldom::until_cancelled;
 use crate::net::tls::PortTls;
 use crate::seam::network::{Listener, Stream};
-use crate::seam::{Seams, Spawner};
+use crate::seam::{BootInstant, Seams, Spawner};
+use abandoned::unless_abandoned;
 use activity::{Activity, Timeouts};
 use carrier::{Carrier, PONG_MAX};
 use framing::IsAmbiguous;
@@ -66,6 +68,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const ACCEPTS_PER_TURN: usize = 1024;
 /// While connections wait in the lobby and no new one comes, the port looks at it this often.
 const LOBBY_INTERVAL: Duration = Duration::from_millis(5);
+/// A connection that has waited this long in the lobby may have lost its client.
+const LATE_AFTER: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -207,6 +211,7 @@ struct Accepted {
     stream: Stream,
     from: String,
     place: OwnedSemaphorePermit,
+    at: BootInstant,
 }
 
 struct Port<A> {
@@ -287,17 +292,18 @@ where
         self.is_full.store(false, Ordering::Relaxed);
 
         let (stream, from) = listener.accept().await?;
-        Ok(Accepted { stream, from, place })
+        Ok(Accepted { stream, from, place, at: self.seams.clock.now() })
     }
 
     /// Gives a connection its task.
     fn start(
         &self,
-        Accepted { stream, from, place }: Accepted,
+        Accepted { stream, from, place, at }: Accepted,
         starting: Starting,
         builder: &auto::Builder<TaskExecutor>,
     ) {
-        let connection = self.connection(stream, from.into(), starting, builder);
+        let is_late = self.seams.clock.now().since(at) >= LATE_AFTER;
+        let connection = self.connection(stream, from.into(), starting, is_late, builder);
         let connection = until_cancelled(self.abort.clone(), Box::pin(connection));
         let connections = self.connections.clone();
         self.seams.spawner.spawn_direct(async move {
@@ -330,6 +336,7 @@ where
         stream: Stream,
         from: Arc<str>,
         starting: Starting,
+        is_late: bool,
         builder: &auto::Builder<TaskExecutor>,
     ) -> impl Future<Output = ()> + Send + 'static {
         let activity = Activity::new(&self.seams);
@@ -363,7 +370,11 @@ where
             (self.timeouts, self.phases.untold(), self.phases.leaving.dismissal(spawner));
         // Boxed, so that its memory is free while a successor runs.
         let http = Box::pin(async move {
-            let greeted = stop.run_until_cancelled(greet(tls, Box::new(stream), spawner)).await;
+            let stream: Stream = Box::new(stream);
+            let stream = if is_late { unless_abandoned(stream) } else { Some(stream) };
+            let Some(stream) = stream else { return };
+
+            let greeted = stop.run_until_cancelled(greet(tls, stream, spawner)).await;
             let Some(Some(stream)) = greeted else { return };
             let stream = framing::Watched::new(stream, is_ambiguous, activity.clone());
             let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service).into_owned();
