@@ -101,10 +101,10 @@ impl Config {
 }
 
 impl Settings {
-    /// Lets only `limit()` connections at once be between their start and the end of their first request. Further ones wait unread
-    /// for up to ten seconds, and the newest goes first.
+    /// Lets only `limit` connections at once be between their start and the end of their first request. Further ones wait unread
+    /// for up to ten seconds, and the newest goes first. `limit` is told how long the oldest one has waited.
     #[must_use]
-    pub fn with_start_limit(self, limit: impl Fn() -> usize + Send + Sync + 'static) -> Self {
+    pub fn with_start_limit(self, limit: impl Fn(Duration) -> usize + Send + Sync + 'static) -> Self {
         Self { start_limit: StartLimit(Arc::new(limit)), ..self }
     }
 }

@@ -5,10 +5,10 @@
 //!
 //! | | control | test |
 //! | --- | --- | --- |
-//! | 1 | The [`run_queue`], while the gateway lacks processor time. gRPC and the socket ask it before they decode, a refused socket is read more slowly, and new connections wait unread. | `busy_threads_get_requests_only_as_others_end` |
-//! | 2 | The limits that an operator sets for [`callers`] and their [`rate`]. | `each_credential_has_a_quota_of_its_own_and_refusals_spend_it` |
+//! | 1 | The [`run_queue`], while the gateway lacks processor time. gRPC and sockets ask before decoding, refused sockets are read slowly, and new connections wait unread. | `busy_threads_get_requests_only_as_others_end` |
+//! | 2 | An operator's limits for [`callers`] and their [`rate`]. | `each_credential_has_a_quota_of_its_own_and_refusals_spend_it` |
 //! | 3 | Bounds on memory: requests in all, per family and per [node](nodes), batches, buffered pages, and the bytes of a class. | `a_hot_entity_is_429_while_others_are_served`, `batches_leave_half_of_the_permits_to_others`, `a_node_whose_disk_stalls_costs_the_shards_of_others_nothing`, `buffered_pages_are_bounded_over_all_kinds`, `a_class_leaves_room_in_the_connections_queue` |
-//! | 4 | Gates: that of its batch, that of its [family](families) if it is a command, and that of its [`class`], which slow classes [share](gates). | `an_admitted_batch_is_finished`, `a_family_gets_the_share_that_it_finishes_quickly`, `an_overload_costs_only_its_excess_however_it_is_spread` |
+//! | 4 | Gates: those of its batch, of its [family](families) if it is a command, and of its [`class`], which slow classes [share](gates). | `an_admitted_batch_is_finished`, `a_family_gets_the_share_that_it_finishes_quickly`, `an_overload_costs_only_its_excess_however_it_is_spread` |
 //! | 5 | At the node, bounds on the memory of commands and reads. | `node/tests/whole/admission.rs` |
 //! | 6 | At the owner, a command is shed if it cannot start in time, or would not behind slow scripts. | `waiting_commands_are_shed_before_their_deadline`, `excess_of_several_slow_families_is_an_overload` |
 //!
@@ -252,6 +252,15 @@ impl Admission {
     /// Counts a search that a bound on memory has refused before its gate, so that it is reported like the gate's own refusals.
     pub(crate) fn count_refusal(&self, class: Class<'_>, now: BootInstant) -> Refused {
         self.classes.count_refusal(self.key(class), now)
+    }
+
+    /// Limit on the new connections that the port reads from. The others reach no queue and get no refusal, so only their
+    /// `longest_wait` shows this overload.
+    pub(crate) fn starting_max(&self, longest_wait: Duration) -> usize {
+        if longest_wait > self.config.latency_target {
+            self.note_own_overload(|| "new connections".to_owned(), self.clock.now());
+        }
+        self.run_queue.starting_max()
     }
 
     /// Notes that these requests lack the gateway's processor.

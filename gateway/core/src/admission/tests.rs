@@ -290,3 +290,14 @@ proptest! {
         prop_assert_eq!(gates.len(), (0, 0));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn connections_that_wait_long_are_reported() {
+    let clock = Seams::simulated(1).clock;
+    let admission = Admission::new(CONFIG, clock.clone());
+    admission.starting_max(CONFIG.latency_target / 2);
+    assert!(admission.finding(clock.now()).is_none());
+
+    admission.starting_max(CONFIG.latency_target * 2);
+    assert!(admission.finding(clock.now()).is_some());
+}

@@ -181,7 +181,7 @@ fn serve_public(
 ) -> std::io::Result<http_port::Handle> {
     let (limits, admission) =
         (limits.with_idle_timeout(config.idle_timeout.unwrap_or(config.header_timeout).0), protocols.admission());
-    let limits = limits.with_start_limit(move || admission.run_queue.starting_max());
+    let limits = limits.with_start_limit(move |longest_wait| admission.starting_max(longest_wait));
     let connections = metrics.connections.clone();
     let Some(extension) = extension else {
         let protocols = Arc::new(protocols);

@@ -16,9 +16,9 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 /// A connection counts as starting for at most one or two periods. If it takes longer, it waits for something else.
 const PERIOD: Duration = Duration::from_millis(500);
 
-/// Says how many connections may be starting just now.
+/// Says how many connections may be starting just now. It is told the longest wait.
 #[derive(Clone)]
-pub(super) struct StartLimit(pub(super) Arc<dyn Fn() -> usize + Send + Sync>);
+pub(super) struct StartLimit(pub(super) Arc<dyn Fn(Duration) -> usize + Send + Sync>);
 
 /// Counts a connection as starting. It is dropped when the connection's first request has ended.
 pub(super) type Starting = Arc<()>;
@@ -54,7 +54,8 @@ impl<T> Lobby<T> {
         }
 
         let starting: usize = self.starting.iter().map(|period| Arc::strong_count(period) - 1).sum();
-        let (_, connection) = self.waiting.pop_back_if(|_| starting < (self.limit.0)())?;
+        let longest_wait = now.since(self.waiting.front()?.0);
+        let (_, connection) = self.waiting.pop_back_if(|_| starting < (self.limit.0)(longest_wait))?;
         Some((connection, self.starting[0].clone()))
     }
 
@@ -71,7 +72,7 @@ impl<T> Lobby<T> {
 
 impl Default for StartLimit {
     fn default() -> Self {
-        Self(Arc::new(|| usize::MAX))
+        Self(Arc::new(|_| usize::MAX))
     }
 }
 
@@ -88,7 +89,7 @@ mod tests {
     const START: BootInstant = BootInstant(0);
 
     fn lobby_of_five() -> Lobby<u8> {
-        let mut lobby = Lobby::new(StartLimit(Arc::new(|| 2)));
+        let mut lobby = Lobby::new(StartLimit(Arc::new(|_| 2)));
         (1..=5).for_each(|number| lobby.push(number, START));
         lobby
     }
@@ -108,6 +109,15 @@ mod tests {
         lobby.close_oldest();
         lobby.lift_limit();
         assert_eq!(start(&mut lobby, START).0, [2]);
+    }
+
+    #[test]
+    fn the_limit_is_told_the_longest_wait() {
+        let mut lobby = Lobby::new(StartLimit(Arc::new(|wait: Duration| usize::from(wait == PERIOD))));
+        lobby.push(1, START);
+        assert!(lobby.pop(START).is_none());
+        lobby.push(2, START + PERIOD);
+        assert_eq!(start(&mut lobby, START + PERIOD).0, [2]);
     }
 
     #[test]

@@ -77,9 +77,9 @@ impl Clients {
         answer[..length].starts_with(b"HTTP/1.1 200").then_some(())
     }
 
-    /// Sends at twice the capacity. Returns the share of the capacity that is served once the flood has lasted.
-    async fn flood(&self) -> f64 {
-        let interval = (CONNECTING * (100 - self.reuse_percent) / 100 + PARSING + SERVING) / 2;
+    /// Sends at this multiple of the capacity. Returns the share of the capacity that is served once the load has lasted.
+    async fn offer(&self, load: f64) -> f64 {
+        let interval = (CONNECTING * (100 - self.reuse_percent) / 100 + PARSING + SERVING).div_f64(load);
         let count = (SECONDS * 1_000_000 / interval.as_micros() as u64) as u32;
         let ask = async |number| {
             self.seams.spawner.sleep(interval * number).await;
@@ -90,12 +90,22 @@ impl Clients {
         let ends: Vec<_> =
             tokio::task::unconstrained(stream::iter(0..count).map(ask).buffered(usize::MAX).collect()).await;
         let ends = &ends[ends.len() / 3..ends.len() * 5 / 6];
-        2.0 * ends.iter().flatten().count() as f64 / ends.len() as f64
+        load * ends.iter().flatten().count() as f64 / ends.len() as f64
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_flood_of_new_connections_costs_only_its_excess() {
+    assert_served(2.0, 0.8).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_connection_fails_at_half_of_the_capacity() {
+    assert_served(0.5, 0.5).await;
+}
+
+/// Both numbers are multiples of the capacity.
+async fn assert_served(load: f64, served_min: f64) {
     for seed in 0..SEEDS {
         let (seams, queue) = (Seams::simulated(seed), saturated(16_384));
         let gateway = Gateway { seams: seams.clone(), queue: queue.clone(), busy_until: Mutex::new(BootInstant(0)) };
@@ -107,15 +117,15 @@ async fn a_flood_of_new_connections_costs_only_its_excess() {
             drain_timeout: Duration::ZERO,
             tls: None,
         };
-        let settings = config.with_idle_timeout(minute).with_start_limit(move || queue.starting_max());
+        let settings = config.with_idle_timeout(minute).with_start_limit(move |_| queue.starting_max());
         let listener = seams.network.listen("gateway:80").await.unwrap();
         let answer = move |request| gateway.clone().answer(&request);
         let port = http_port::serve(listener, settings, &seams, Arc::<AtomicI64>::default(), answer).unwrap();
 
         let reuse_percent = [0, 100].get(seed as usize).copied().unwrap_or((seams.random.next_u64() % 100) as u32);
         let patience = Duration::from_millis(1000 + seams.random.next_u64() % 2000);
-        let served = Clients { seams, reuse_percent, patience, idle: Mutex::default() }.flood().await;
-        assert!(served >= 0.8, "seed {seed}, {reuse_percent} % reused, {patience:?}: {served}");
+        let served = Clients { seams, reuse_percent, patience, idle: Mutex::default() }.offer(load).await;
+        assert!(served >= served_min, "seed {seed}, {reuse_percent} % reused, {patience:?}: {served}");
         port.shutdown().await;
     }
 }
