@@ -1,5 +1,6 @@
-//! `/readyz` on the public port, for load balancers. It passes no authentication, quota or admission, so load cannot make it
-//! fail, and it counts in no metric. Anybody may ask, so only the admin port tells why a gateway is not ready.
+//! `/readyz` on the public port, for load balancers. It passes no authentication, quota or admission, and counts in no metric.
+//! But its connection waits like any other in a flood of new ones. Anybody may ask, so only the admin port tells why a gateway is
+//! not ready.
 
 use berth_shared::problem::Code;
 use berth_shared::seam::Seams;
