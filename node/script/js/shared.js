@@ -9,6 +9,7 @@ export const { isDevelopment, isStrict, isUniform } = native;
 
 // Scripts get wrappers of these.
 export const { parse, stringify } = JSON;
+const { hasOnly } = native;
 const { rawJSON } = /** @type {any} */ (JSON);
 
 const { getPrototypeOf, keys, prototype: plainObject } = Object;
@@ -215,13 +216,8 @@ export function checkMembers(value, known, what, culprit) {
   if (typeof value !== "object" || value === null || isArray(value)) {
     throw new Mistake(`${what} must be an object, with some of these members: ${keys(known).join(", ")}`, culprit);
   }
-  // A loop with `in` would also visit the prototypes, and one with `of` would make an iterator.
-  const names = keys(value);
-  for (let place = 0; place < names.length; place++) {
-    if (known[names[place]]) continue;
-    throw new Mistake(
-      `${what} has the unknown member ${names[place]}; it may have: ${keys(known).join(", ")}`,
-      culprit,
-    );
-  }
+  if (hasOnly?.(value, known)) return;
+  const unknown = keys(value).find((name) => !known[name]);
+  if (unknown === undefined) return;
+  throw new Mistake(`${what} has the unknown member ${unknown}; it may have: ${keys(known).join(", ")}`, culprit);
 }

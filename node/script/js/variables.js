@@ -77,6 +77,8 @@ export function noteVariables(kinds) {
     for (const member of members) if (typeof member === "object") waiting.push([member, owner]);
   }
   watchResults();
+  // A witness must see all objects.
+  if (!isDevelopment) native.watchOnly([...originals.keys()]);
   separateDefaults(
     kinds.values(),
     waiting.map(([value]) => value).filter((value) => typeof value === "object" && value !== null),

@@ -1,8 +1,10 @@
 //! Checks and writes JSON in one pass. It gives up on anything unusual, which `js/shared.js` then writes or explains, so it has no
 //! rule of its own: its text is that of `JSON.stringify`.
 
+use std::collections::HashSet;
+
 use rquickjs::atom::PredefinedAtom;
-use rquickjs::{Atom, Coerced, Ctx, Filter, Function, Object, Result, Type, Value};
+use rquickjs::{Atom, Coerced, Ctx, Filter, Function, Object, Result, Value};
 
 /// As in `js/shared.js`.
 const DEPTH_MAX: usize = 100;
@@ -10,21 +12,51 @@ const DEPTH_MAX: usize = 100;
 const BYTES_MAX: usize = 2 * 1024 * 1024;
 /// 2⁵³ − 1.
 const SAFE_MAX: f64 = 9_007_199_254_740_991.0;
+/// The bytes that are ASCII, and need no escape.
+const IS_VERBATIM: &[bool; 256] = &{
+    let (mut table, mut byte) = ([false; 256], b' ');
+    while byte.is_ascii() {
+        table[byte as usize] = byte != b'"' && byte != b'\\';
+        byte += 1;
+    }
+    table
+};
 
-struct Writer<'js> {
+type Watched<'js> = HashSet<Object<'js>>;
+
+struct Writer<'a, 'js> {
     /// The prototypes of plain objects and of arrays.
     object: Object<'js>,
     array: Object<'js>,
-    /// Gets each array and object.
+    /// Gets each array and object, or only those that are `watched`.
     watcher: Option<Function<'js>>,
+    watched: Option<&'a Watched<'js>>,
     json: Vec<u8>,
 }
 
 pub(crate) fn install<'js>(ctx: &Ctx<'js>, native: &Object<'js>) -> Result<()> {
     native.set("write", Function::new(ctx.clone(), write)?)?;
+    native.set("watchOnly", Function::new(ctx.clone(), watch_only)?)?;
+    native.set("hasOnly", Function::new(ctx.clone(), has_only)?)?;
     native.set("countKeys", Function::new(ctx.clone(), |object: Object<'js>| count(&object, Filter::default()))?)?;
     let count_own = |object: Object<'js>| count(&object, Filter::new().string().symbol());
     native.set("countOwnKeys", Function::new(ctx.clone(), count_own)?)
+}
+
+/// From now on, a watcher gets only these objects. Calling it for all others would cost more than writing them.
+fn watch_only<'js>(ctx: Ctx<'js>, objects: Vec<Object<'js>>) {
+    // If this fails, the watcher gets all objects.
+    drop(ctx.store_userdata(Watched::from_iter(objects)));
+}
+
+/// True if `known` has each key of the object.
+fn has_only<'js>(object: Object<'js>, known: Object<'js>) -> Result<bool> {
+    for key in object.keys::<Atom<'js>>() {
+        if !known.contains_key(key?)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Counts keys without making a value of each, which `Object::len` and JavaScript would do.
@@ -40,42 +72,50 @@ fn write<'js>(
     depth: usize,
     watcher: Option<Function<'js>>,
 ) -> Result<Option<String>> {
-    let mut writer = Writer { object, array, watcher, json: Vec::with_capacity(256) };
-    Ok(if writer.value(&value, depth)? { String::from_utf8(writer.json).ok() } else { None })
+    let ctx = value.ctx().clone();
+    let watched = watcher.as_ref().and_then(|_| ctx.userdata::<Watched<'js>>());
+    let mut writer = Writer { object, array, watcher, watched: watched.as_deref(), json: Vec::with_capacity(1024) };
+    Ok(if writer.value(value, depth)? { String::from_utf8(writer.json).ok() } else { None })
 }
 
 /// Each method returns false to give up.
-impl<'js> Writer<'js> {
-    fn value(&mut self, value: &Value<'js>, depth: usize) -> Result<bool> {
-        if let Some(object) = value.as_object() {
-            if depth > DEPTH_MAX || value.is_proxy() || object.contains_key(PredefinedAtom::ToJSON)? {
-                return Ok(false);
-            }
-            if let Some(watcher) = &self.watcher {
-                watcher.call::<_, ()>((object.clone(),))?;
-            }
-            return match object.get_prototype() {
-                Some(prototype) if value.is_array() => Ok(prototype == self.array && self.items(object, depth)?),
-                Some(prototype) => Ok(prototype == self.object && self.members(object, depth)?),
-                None => Ok(false),
-            };
+impl<'js> Writer<'_, 'js> {
+    fn value(&mut self, value: Value<'js>, depth: usize) -> Result<bool> {
+        if value.is_string() {
+            return self.text(rquickjs::String::from_value(value)?);
         }
-        if let Some(text) = value.as_string() {
-            return self.text(text.clone());
+        if value.is_object() {
+            return self.container(&Object::from_value(value)?, depth);
         }
-        match (value.type_of(), value.as_number()) {
-            (Type::Null, _) => self.json.extend_from_slice(b"null"),
-            (Type::Bool, _) if value.as_bool() == Some(true) => self.json.extend_from_slice(b"true"),
-            (Type::Bool, _) => self.json.extend_from_slice(b"false"),
-            (_, Some(number)) if number.abs() <= SAFE_MAX && number.fract() == 0.0 => {
+        match (value.as_number(), value.as_bool()) {
+            (Some(number), _) if number.abs() <= SAFE_MAX && number.fract() == 0.0 => {
                 return Ok(serde_json::to_writer(&mut self.json, &(number as i64)).is_ok());
             }
-            (_, Some(number)) if number.abs() <= SAFE_MAX => {
+            (Some(number), _) if number.abs() <= SAFE_MAX => {
                 self.json.extend_from_slice(value.get::<Coerced<String>>()?.0.as_bytes());
             }
+            (_, Some(true)) => self.json.extend_from_slice(b"true"),
+            (_, Some(false)) => self.json.extend_from_slice(b"false"),
+            _ if value.is_null() => self.json.extend_from_slice(b"null"),
             _ => return Ok(false),
         }
         Ok(true)
+    }
+
+    fn container(&mut self, object: &Object<'js>, depth: usize) -> Result<bool> {
+        if depth > DEPTH_MAX || object.is_proxy() || object.contains_key(PredefinedAtom::ToJSON)? {
+            return Ok(false);
+        }
+        if let Some(watcher) = &self.watcher
+            && self.watched.is_none_or(|watched| watched.contains(object))
+        {
+            watcher.call::<_, ()>((object.clone(),))?;
+        }
+        match object.get_prototype() {
+            Some(prototype) if object.is_array() => Ok(prototype == self.array && self.items(object, depth)?),
+            Some(prototype) => Ok(prototype == self.object && self.members(object, depth)?),
+            None => Ok(false),
+        }
     }
 
     fn items(&mut self, array: &Object<'js>, depth: usize) -> Result<bool> {
@@ -83,8 +123,10 @@ impl<'js> Writer<'js> {
         let Some(length) = length.map(i32::cast_unsigned) else { return Ok(false) };
         self.json.push(b'[');
         for index in 0..length {
-            self.json.extend((index > 0).then_some(b','));
-            if !self.value(&array.get::<_, Value<'js>>(index)?, depth + 1)? || self.json.len() > BYTES_MAX {
+            if index > 0 {
+                self.json.push(b',');
+            }
+            if !self.value(array.get(index)?, depth + 1)? || self.json.len() > BYTES_MAX {
                 return Ok(false);
             }
         }
@@ -101,12 +143,14 @@ impl<'js> Writer<'js> {
             if value.is_undefined() {
                 continue;
             }
-            self.json.extend((self.json.len() > start).then_some(b','));
+            if self.json.len() > start {
+                self.json.push(b',');
+            }
             if !self.text(name)? {
                 return Ok(false);
             }
             self.json.push(b':');
-            if !self.value(&value, depth + 1)? || self.json.len() > BYTES_MAX {
+            if !self.value(value, depth + 1)? || self.json.len() > BYTES_MAX {
                 return Ok(false);
             }
         }
@@ -116,7 +160,14 @@ impl<'js> Writer<'js> {
 
     /// Half of a surrogate pair is no UTF-8.
     fn text(&mut self, text: rquickjs::String<'js>) -> Result<bool> {
-        let bytes = text.to_cstring()?;
-        Ok(std::str::from_utf8(bytes.as_bytes()).is_ok_and(|text| serde_json::to_writer(&mut self.json, text).is_ok()))
+        let text = text.to_cstring()?;
+        let bytes = text.as_bytes();
+        if bytes.iter().all(|byte| IS_VERBATIM[usize::from(*byte)]) {
+            self.json.push(b'"');
+            self.json.extend_from_slice(bytes);
+            self.json.push(b'"');
+            return Ok(true);
+        }
+        Ok(std::str::from_utf8(bytes).is_ok_and(|text| serde_json::to_writer(&mut self.json, text).is_ok()))
     }
 }
