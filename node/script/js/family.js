@@ -7,6 +7,7 @@ import { setTime } from "berth/globals";
 import {
   Mistake,
   checkMembers,
+  isDevelopment,
   isUniform,
   members,
   native,
@@ -97,42 +98,34 @@ const isObject = (value) => typeof value === "object" && value !== null && !Arra
 function ask(name, check, argument) {
   const own = asking;
   if (own === null) throw new Mistake(`${name} works only while decide runs`);
-  const question = own.end === null ? questionOf(own, name, check, argument) : null;
+  if (own.end !== null) throw ENDED;
+  let question;
+  try {
+    const call = check(name, argument);
+    question = writePlain(call, 0, watcher) ?? write(call, `the argument of ${name}`);
+  } catch (error) {
+    if (!(error instanceof Mistake)) throw error;
+    own.end = error;
+    throw ENDED;
+  }
+
+  // All that the built-in modules know of this decision is set aside until it has its answer.
   const wantsDraft = name === "read" && isUniform;
-  const answer = question === null ? undefined : wait(own, question, wantsDraft);
+  const rejectedAt = isDevelopment ? forgetRejection(null) : null;
+  const time = setTime(null);
+  asking = null;
+  let answer;
+  try {
+    answer = native.ask(question, wantsDraft);
+  } finally {
+    asking = own;
+    setTime(time);
+    if (isDevelopment) forgetRejection(rejectedAt);
+  }
   if (answer === undefined) {
     own.end ??= ENDED;
     throw ENDED;
   }
   own.hasNewerFields = answer[1];
   return wantsDraft ? copyOf(stateOf(answer[0])) : parse(answer[0]);
-}
-
-/** @type {(own: Asking, name: string, check: Check, argument: unknown) => string | null} Null if the call is a mistake. */
-function questionOf(own, name, check, argument) {
-  try {
-    const call = check(name, argument);
-    return writePlain(call, 0, watcher) ?? write(call, `the argument of ${name}`);
-  } catch (error) {
-    if (!(error instanceof Mistake)) throw error;
-    own.end = error;
-    return null;
-  }
-}
-
-/**
- * Sets aside all that the built-in modules know of this decision, until it has its answer.
- * @type {(own: Asking, question: string, wantsDraft: boolean) => [any, boolean] | undefined}
- */
-function wait(own, question, wantsDraft) {
-  const rejectedAt = forgetRejection(null);
-  const time = setTime(null);
-  asking = null;
-  try {
-    return native.ask(question, wantsDraft);
-  } finally {
-    asking = own;
-    setTime(time);
-    forgetRejection(rejectedAt);
-  }
 }

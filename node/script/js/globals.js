@@ -89,6 +89,37 @@ export function timeless(time, work, input, textOf) {
   }
 }
 
+/**
+ * Begins or ends the first run of `timeless`, for a function that Rust calls. True if that has read the clock or a random number.
+ * @type {(begins: boolean) => boolean}
+ */
+export function setTimeless(begins) {
+  if (!begins) {
+    shown = null;
+    return reading !== null || drawing !== null;
+  }
+  shown = EARLY;
+  reading = drawing = null;
+  draws = 0;
+  return (isMirrored = false);
+}
+
+/**
+ * Like `timeless`, for a first run that Rust has begun. `finish` does the rest of that.
+ * @type {<Result>(time: number, work: Work<Result>, input: unknown, textOf: TextOf<Result>, finish: () => Result) => Result}
+ */
+export function resumeTimeless(time, work, input, textOf, finish) {
+  shown = EARLY;
+  try {
+    const result = finish();
+    if (reading !== null || drawing !== null) repeat(time, work, input, textOf, result);
+    return result;
+  } finally {
+    shown = null;
+    isRepeating = false;
+  }
+}
+
 /** @type {<Result>(time: number | null, work: Work<Result>, input: unknown, textOf: TextOf<Result>, result: Result) => void} */
 function repeat(time, work, input, textOf, result) {
   isRepeating = true;

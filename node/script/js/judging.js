@@ -78,6 +78,10 @@ export function checkResults(kind, decider, decision, before, after, evolved) {
   checkState(kind, last, before, after, evolved);
 }
 
+/** @type {(kind: any, type: string) => boolean} False if `checkResults` has nothing to check after one event of this type. */
+export const hasRefinements = (kind, type) =>
+  judgedKind(kind.name) !== undefined && [kind.reply, kind.state, kind.events[type]].some(refinements().isRefined);
+
 /** @type {(kind: any, last: string, before: State, after: State, evolved: unknown) => void} `last` is the type of the last event. */
 function checkState(kind, last, before, after, evolved) {
   const { issuesOf } = refinements();

@@ -9,10 +9,21 @@ import { separateDefaults } from "berth/defaults";
 import { describe, kinds } from "berth/definition";
 import { copyOf, stateOf, writeState } from "berth/drafts";
 import { beginAsking, endAsking, query, read, run, tryRun } from "berth/family";
-import { endLoading, hasRefused, pretend, random, randomId, setTime, throwRefusal, timeless } from "berth/globals";
+import {
+  endLoading,
+  hasRefused,
+  pretend,
+  random,
+  randomId,
+  resumeTimeless,
+  setTime,
+  setTimeless,
+  throwRefusal,
+  timeless,
+} from "berth/globals";
 // oxlint-disable-next-line import/no-unassigned-import -- It replaces methods of built-in objects.
 import "berth/locale";
-import { brokenRefinements, checkResults, judgeBody, refusedMessage } from "berth/judging";
+import { brokenRefinements, checkResults, hasRefinements, judgeBody, refusedMessage } from "berth/judging";
 import { noteGlobals, seal, tidyGlobals } from "berth/sealing";
 import {
   Mistake,
@@ -42,6 +53,19 @@ const EVENT = members("type", "data");
 const { hasOwn } = Object;
 const { isArray } = Array;
 const kindNamed = lookupIn(kinds);
+
+/** @type {Map<object, Record<string, Function> | null>} See `findEvolvers`. */
+const knownEvolvers = new Map();
+const evolversOf = lookupIn(knownEvolvers);
+/** @type {(value: unknown) => unknown} Copies a value that `parse` has just returned. Undefined if it is too deep. */
+const copyParsed = native.copy;
+/**
+ * Has src/ordinary.rs conclude a decision. `state` is a copy for `evolve`. Returns null if Rust has the output, and undefined if it has
+ * given up before `evolve`. If it has given up later, it returns what it has had until then.
+ * @type {(watch: typeof watcher, evolvers: object, decision: unknown, state: unknown) => Begun | null | undefined}
+ * @typedef {[type: string, json: string, evolved: unknown, reply: unknown]} Begun
+ */
+const conclude = native.conclude?.bind(null, Object.prototype, Array.prototype, setTimeless);
 
 /** The functions are made when they are read, because most decisions use none. They may be destructured. */
 class Context {
@@ -135,9 +159,12 @@ function decide(kind, state, input) {
 function decideValid(kind, state, input) {
   const decider = kind.decide[input[1]];
   const copy = copyOf(state);
+  let evolvers = typeof state === "string" ? evolversOf(kind) : null;
+  if (evolvers === undefined) evolvers = findEvolvers(kind);
+  const spare = evolvers === null ? undefined : copyParsed(copy);
   let decision;
   let hasFailed = false;
-  forgetRejection(null);
+  if (isDevelopment) forgetRejection(null);
   const asking = beginAsking(input[9]);
   try {
     decision = decider(copy, input[0], new Context(kind.name, input));
@@ -154,6 +181,42 @@ function decideValid(kind, state, input) {
     return "";
   }
   if (hasFailed) throw decision;
+  if (spare !== undefined) {
+    let begun;
+    try {
+      begun = conclude(watcher, /** @type {object} */ (evolvers), decision, spare);
+    } catch (thrown) {
+      setTimeless(false);
+      throw thrown;
+    }
+    if (begun !== undefined) return begun && resume(kind, state, input[2], decider, begun);
+  }
+  return writeOutput(kind, state, input, decider, copy, decision, asking.hasNewerFields);
+}
+
+/**
+ * The functions of `evolve` that Rust may call, by the types of their events. Null if there are none. All else that follows a decision
+ * is left to `writeOutput`: advice, refinements, timers and expiry.
+ */
+function findEvolvers(kind) {
+  const hasTimes = kind.expiresAt !== undefined || kind.due !== undefined;
+  const mayCall = conclude !== undefined && isUniform && !isDevelopment && !hasTimes;
+  const types = mayCall ? Object.keys(kind.events).filter((type) => hasOwn(kind.evolve, type)) : [];
+  const entries = types.filter((type) => !hasRefinements(kind, type)).map((type) => [type, kind.evolve[type]]);
+  const evolvers = entries.length === 0 ? null : Object.setPrototypeOf(Object.fromEntries(entries), null);
+  knownEvolvers.set(kind, evolvers);
+  return evolvers;
+}
+
+/** @type {(kind: any, state: any, now: number, decider: Function, begun: Begun) => string} */
+function resume(kind, state, now, decider, [type, json, evolved, reply]) {
+  const finish = () => writeState(state, evolved, type, kind.evolve[type]);
+  const after = resumeTimeless(now, evolveText, { kind, state, type, json }, lineOf, finish);
+  return `${writeDecision({ types: [type], reply }, decider)}\n${json}\n${after[0]}`;
+}
+
+/** Checks any result of `decider`, which has had `copy`, and applies its events. */
+function writeOutput(kind, state, input, decider, copy, decision, hasNewerFields) {
   if (decision instanceof Rejection) return wellFormed(stringify(decision));
   if (decision instanceof Promise) throw new Mistake("decide must not return a promise", decider);
   checkMembers(decision, DECISION, "a decision", decider);
@@ -193,7 +256,7 @@ function decideValid(kind, state, input) {
     if (refused !== undefined) json = writeDecision({ ...head, refused }, decider);
   }
   // A strict schema would refuse the fields of a deployment that was rolled back, which only the node tells from mistakes.
-  if (isUniform && !asking.hasNewerFields) checkResults(kind, decider, decision, before, state, evolved);
+  if (isUniform && !hasNewerFields) checkResults(kind, decider, decision, before, state, evolved);
   const hasTimes = kind.expiresAt !== undefined || kind.due !== undefined;
   if (!hasTimes || events.length === 0 || decision.delete === true || decision.erase === true) return json + lines;
   return withTimes(json, kind, state, input[2]) + lines;

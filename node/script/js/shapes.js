@@ -4,7 +4,7 @@
 // transformation or a refinement. But zod also drops unknown keys, and puts the others into the schema's order. So only the keys are
 // left to compare.
 
-import { hasLibrary, lookupIn } from "berth/shared";
+import { hasLibrary, lookupIn, native } from "berth/shared";
 
 /** @typedef {(value: any) => boolean} Shape */
 
@@ -14,6 +14,7 @@ const EXACT = {
   array: ["min_length", "max_length", "length_equals"],
 };
 const { keys } = Object;
+const { hasKeys } = native;
 const SIMPLE = ["string", "number", "boolean", "null", "enum", "any", "unknown"];
 
 /** @type {Shape} */
@@ -65,7 +66,9 @@ function shapeOfObject(fields) {
   if (shapes.includes(never)) return never;
   const mayLack = names.map((name) => definitionOf(fields[name]).type === "optional");
   const lastRequired = mayLack.lastIndexOf(false);
+  const isFlat = shapes.every((shape) => shape === always);
   return (object) => {
+    if (isFlat && hasKeys?.(object, names)) return true;
     let place = 0;
     const given = keys(object);
     for (let index = 0; index < given.length; index++) {

@@ -139,7 +139,8 @@ impl Calls {
         *self.shared.lock() = Running { seed, is_muted: asking.is_closed, asking, states, ..Running::default() };
         let (output, processor_time) = self.timed::<String>(ctx, time_max, |ctx| {
             let arguments = (kind, function as u8, self.shared.state(ctx, state)?, input);
-            ctx.globals().get::<_, Function<'_>>("__invoke")?.call(arguments)
+            let output: Option<String> = ctx.globals().get::<_, Function<'_>>("__invoke")?.call(arguments)?;
+            Ok(output.or_else(|| self.shared.lock().output.take()).unwrap_or_default())
         });
         Ran::new(output, processor_time)
     }

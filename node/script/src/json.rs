@@ -4,10 +4,10 @@
 use std::collections::HashSet;
 
 use rquickjs::atom::PredefinedAtom;
-use rquickjs::{Atom, Coerced, Ctx, Filter, Function, Object, Result, Value};
+use rquickjs::{Array, Atom, Coerced, Ctx, Filter, Function, Object, Result, Value};
 
 /// As in `js/shared.js`.
-const DEPTH_MAX: usize = 100;
+pub(crate) const DEPTH_MAX: usize = 100;
 /// No script is interrupted in here, so a longer text is left to JavaScript.
 const BYTES_MAX: usize = 2 * 1024 * 1024;
 /// 2⁵³ − 1.
@@ -22,22 +22,23 @@ const IS_VERBATIM: &[bool; 256] = &{
     table
 };
 
-type Watched<'js> = HashSet<Object<'js>>;
+pub(crate) type Selection<'js> = HashSet<Object<'js>>;
 
-struct Writer<'a, 'js> {
+pub(crate) struct Writer<'a, 'js> {
     /// The prototypes of plain objects and of arrays.
     object: Object<'js>,
     array: Object<'js>,
-    /// Gets each array and object, or only those that are `watched`.
+    /// Gets each array and object, or only those in `selection`.
     watcher: Option<Function<'js>>,
-    watched: Option<&'a Watched<'js>>,
-    json: Vec<u8>,
+    selection: Option<&'a Selection<'js>>,
+    pub(crate) json: Vec<u8>,
 }
 
 pub(crate) fn install<'js>(ctx: &Ctx<'js>, native: &Object<'js>) -> Result<()> {
     native.set("write", Function::new(ctx.clone(), write)?)?;
     native.set("watchOnly", Function::new(ctx.clone(), watch_only)?)?;
     native.set("hasOnly", Function::new(ctx.clone(), has_only)?)?;
+    native.set("hasKeys", Function::new(ctx.clone(), has_keys)?)?;
     native.set("countKeys", Function::new(ctx.clone(), |object: Object<'js>| count(&object, Filter::default()))?)?;
     let count_own = |object: Object<'js>| count(&object, Filter::new().string().symbol());
     native.set("countOwnKeys", Function::new(ctx.clone(), count_own)?)
@@ -46,13 +47,27 @@ pub(crate) fn install<'js>(ctx: &Ctx<'js>, native: &Object<'js>) -> Result<()> {
 /// From now on, a watcher gets only these objects. Calling it for all others would cost more than writing them.
 fn watch_only<'js>(ctx: Ctx<'js>, objects: Vec<Object<'js>>) {
     // If this fails, the watcher gets all objects.
-    drop(ctx.store_userdata(Watched::from_iter(objects)));
+    drop(ctx.store_userdata(Selection::from_iter(objects)));
 }
 
 /// True if `known` has each key of the object.
 fn has_only<'js>(object: Object<'js>, known: Object<'js>) -> Result<bool> {
     for key in object.keys::<Atom<'js>>() {
         if !known.contains_key(key?)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// True if the object has exactly these keys, in this order.
+fn has_keys<'js>(object: Object<'js>, names: Array<'js>) -> Result<bool> {
+    let keys = object.keys::<Atom<'js>>();
+    if keys.len() != names.len() {
+        return Ok(false);
+    }
+    for (index, key) in keys.enumerate() {
+        if key? != Atom::from_value(object.ctx().clone(), &names.get(index)?)? {
             return Ok(false);
         }
     }
@@ -73,14 +88,27 @@ fn write<'js>(
     watcher: Option<Function<'js>>,
 ) -> Result<Option<String>> {
     let ctx = value.ctx().clone();
-    let watched = watcher.as_ref().and_then(|_| ctx.userdata::<Watched<'js>>());
-    let mut writer = Writer { object, array, watcher, watched: watched.as_deref(), json: Vec::with_capacity(1024) };
+    let selection = watcher.as_ref().and_then(|_| ctx.userdata::<Selection<'js>>());
+    let mut writer = Writer::new(object, array, watcher, selection.as_deref());
     Ok(if writer.value(value, depth)? { String::from_utf8(writer.json).ok() } else { None })
 }
 
-/// Each method returns false to give up.
-impl<'js> Writer<'_, 'js> {
-    fn value(&mut self, value: Value<'js>, depth: usize) -> Result<bool> {
+impl<'a, 'js> Writer<'a, 'js> {
+    pub(crate) fn new(
+        object: Object<'js>,
+        array: Object<'js>,
+        watcher: Option<Function<'js>>,
+        selection: Option<&'a Selection<'js>>,
+    ) -> Self {
+        Self { object, array, watcher, selection, json: Vec::with_capacity(1024) }
+    }
+
+    pub(crate) fn add(&mut self, text: &str) {
+        self.json.extend_from_slice(text.as_bytes());
+    }
+
+    /// Returns false to give up, as do the methods below.
+    pub(crate) fn value(&mut self, value: Value<'js>, depth: usize) -> Result<bool> {
         if value.is_string() {
             return self.text(rquickjs::String::from_value(value)?);
         }
@@ -107,7 +135,7 @@ impl<'js> Writer<'_, 'js> {
             return Ok(false);
         }
         if let Some(watcher) = &self.watcher
-            && self.watched.is_none_or(|watched| watched.contains(object))
+            && self.selection.is_none_or(|selection| selection.contains(object))
         {
             watcher.call::<_, ()>((object.clone(),))?;
         }

@@ -16,6 +16,7 @@ mod log;
 mod machine;
 mod modules;
 mod natives;
+mod ordinary;
 mod places;
 mod pool;
 mod runner;

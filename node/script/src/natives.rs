@@ -68,6 +68,8 @@ pub(crate) struct Running {
     pub(crate) doubt: Option<Doubt>,
     pub(crate) asking: Asking,
     pub(crate) states: States,
+    /// The output of an [ordinary](crate::ordinary) decision, which never becomes a text of JavaScript.
+    pub(crate) output: Option<String>,
 }
 
 /// The way in which a call gets large states.
@@ -164,6 +166,7 @@ pub(crate) fn install<'js>(ctx: &Ctx<'js>, shared: &Shared, setting: Setting) ->
     native.set("doubt", Function::new(ctx.clone(), doubt)?)?;
     native.set("evaluate", Function::new(ctx.clone(), crate::modules::evaluate)?)?;
     crate::json::install(ctx, &native)?;
+    crate::ordinary::install(ctx, &native, shared)?;
     crate::web::install(ctx, &native)?;
     let own = sources.clone();
     let place = move |stack: String| serde_json::json!(place_in(&own.unbundled(&stack))).to_string();

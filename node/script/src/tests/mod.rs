@@ -10,6 +10,7 @@ mod guesses;
 mod libraries;
 mod limits;
 mod mistakes;
+mod ordinary;
 mod queries;
 mod releases;
 mod schedules;
