@@ -48,6 +48,11 @@ pub trait World: fmt::Debug {
     fn sheds(&self) -> bool {
         false
     }
+
+    /// True while the running process acts as if it lacked processor time.
+    fn is_busy(&self) -> bool {
+        false
+    }
 }
 
 /// A fate of a batch that an owner must survive within its term. Faults of machines and links hardly ever cause one.
@@ -151,6 +156,12 @@ pub fn mishap() -> Option<Mishap> {
 /// that. A build without debug assertions never asks.
 pub fn sheds() -> bool {
     cfg!(debug_assertions) && current().is_some_and(|world| world.sheds())
+}
+
+/// True if the simulation, if there is one, wants the node to replicate in rounds. Simulated work takes no processor time, so no
+/// load would cause that.
+pub fn is_busy() -> bool {
+    current().is_some_and(|world| world.is_busy())
 }
 
 impl Drop for Entered {

@@ -4,7 +4,7 @@
 //! The loop is in this file, and `round.rs` calls the stages in order. A plain [`command`] passes through these:
 //!
 //! 1. Unless [`shedding`] refuses it, it waits in the [`queue`], which determines the order of decisions. On a saturated
-//!    node, [`pacing`] lets it wait for the node's next replication round.
+//!    node, [`pacing`] lets it wait for the node's next replication round, or for the batch in flight.
 //! 2. [`loading`] reads its entity and its idempotency key from the store, unless they are in memory.
 //! 3. [`retries`] answers it if it repeats a request, and refuses it if it has expired. [`invalid`] refuses a wrong body.
 //! 4. [`deciding`] has the pure [`decide`] check its conditions and run the kind's code, unless it is [`penalized`]. An entity
@@ -221,7 +221,8 @@ impl Executor {
                     && !self.scheduler.turns().holds_too_much()
                     && self.basis.speculation.in_flight_len() < self.config.batches_in_flight_max);
 
-            let is_paced = self.waiter.waits(may_decide && self.term.is_some(), &self.queue, self.scheduler.turns());
+            let may_propose = may_decide && self.term.is_some();
+            let is_paced = self.waiter.waits(may_propose, &self.basis, &self.queue, self.scheduler.turns());
             let decides_again = may_decide && !is_paced && !self.queue.is_empty();
             let must_sweep = !may_decide || self.scheduler.turns().waits_for_slow_job();
             let idle_interval = timing::idle_interval(&self.basis.shard);
@@ -239,7 +240,7 @@ impl Executor {
                 }
                 () = self.pausing.changed() => {}
                 _ = self.split_proposed.changed(), if !may_decide => {}
-                () = self.waiter.called(), if is_paced => self.take_mailboxes(),
+                () = self.waiter.ended(&self.basis.seams), if is_paced => self.take_mailboxes(),
                 () = std::future::ready(()), if decides_again => {
                     self.run_round().await;
                     scripts::start_jobs(&mut self.basis, &mut self.scheduler);

@@ -97,10 +97,25 @@ async fn a_node_with_spare_processor_time_adds_no_wait() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_few_clients_never_wait_on_a_crowded_machine() {
+async fn a_few_commands_wait_only_for_the_batch_in_flight() {
     let node = Node::new(true).await;
     node.send_three().await;
-    assert_eq!(proposed(&node.first), (3, 3));
+    node.second.send(Ask::increment("b")).await;
+    assert_eq!((proposed(&node.first), proposed(&node.second)), ((1, 1), (1, 1)));
+
+    node.first.apply_next().await;
+    assert_eq!(proposed(&node.first), (1, 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stuck_batch_holds_up_the_next_one_only_briefly() {
+    let node = Node::new(true).await;
+    node.send_three().await;
+    node.pass(Duration::from_millis(200)).await;
+    assert_eq!(proposed(&node.first), (1, 1));
+
+    node.pass(Duration::from_millis(100)).await;
+    assert_eq!(proposed(&node.first), (2, 3));
 }
 
 #[tokio::test(start_paused = true)]
@@ -111,8 +126,8 @@ async fn the_rounds_end_with_the_load() {
     assert_eq!(proposed(&node.second), (0, 0));
 
     node.pass(ROUND).await;
-    node.send_three().await;
-    assert_eq!((proposed(&node.first), proposed(&node.second)), ((3, 3), (1, 1)));
+    node.first.send(Ask::increment("a")).await;
+    assert_eq!((proposed(&node.first), proposed(&node.second)), ((1, 1), (1, 1)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,13 +2,13 @@
 //!
 //! The interval is a multiple of the time that a commit takes, so it fits fast and slow machines alike. The multiple grows with
 //! the node's [`Saturation`]. Longer intervals save processor time, which lowers the saturation, so the node settles at an
-//! interval that it needs. A few clients never wait, however crowded the machine is.
+//! interval that it needs. A few clients never start rounds, however crowded the machine is.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use berth_shared::seam::Seams;
+use berth_shared::seam::{Seams, simulation};
 
 use super::saturation::Saturation;
 
@@ -49,10 +49,18 @@ impl Load {
 
     /// The time from one round to the next. `None` if the node is better off without rounds.
     pub(super) fn interval(&self, seams: &Seams) -> Option<Duration> {
+        if simulation::is_busy() {
+            return Some(INTERVAL_MAX);
+        }
         if self.commands.load(Ordering::Relaxed) < COMMANDS_MIN {
             return None;
         }
         interval(self.saturation.busy_share(seams), Duration::from_nanos(self.commit_nanos.load(Ordering::Relaxed)))
+    }
+
+    /// True if the node lacks processor time for most of the time.
+    pub(super) fn is_busy(&self, seams: &Seams) -> bool {
+        self.saturation.busy_share(seams) > 0.5
     }
 
     pub(super) fn count(self: &Arc<Self>, commands: usize) -> Counted {

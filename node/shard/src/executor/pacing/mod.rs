@@ -11,6 +11,8 @@
 //!
 //! A round never waits for a commit, and waits for an executor only briefly. So a slow shard does not hold up the others.
 //!
+//! Rounds pay only with many commands. With fewer, a busy node's shard waits just for its own batch in flight.
+//!
 //! Invariant: while the task runs, every proposal passes through it, so none overtakes an earlier one of its shard (rule W1).
 
 mod load;
