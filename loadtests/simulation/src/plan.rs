@@ -96,6 +96,8 @@ pub struct Plan {
     pub balances: bool,
     /// True if the machines then take turns at being slow, so that shards shift about once a second.
     pub are_slow_in_turn: bool,
+    /// True if the nodes replicate in rounds for half of the time.
+    pub has_busy_nodes: bool,
     /// True for the plans of [`gray`]. They take coarse steps, and may restore a disk while another node lags.
     pub is_gray: bool,
     /// True if a script has sessions forgotten, or lets permits expire. The usual clients then send few requests.
@@ -212,6 +214,7 @@ impl Plan {
         let mut plan = Self::without_splits(seed);
         // Seven has no factor in common with ten or three, so shifts meet all clients and faults. Small disks fit only few shards.
         plan.balances = matches!(seed % 7, 2..=4) && seed % 10 != 9;
+        plan.has_busy_nodes = seed % 11 >= 6;
         // These seeds have no unique values and no payers, so all cost about the same.
         plan.family_pause = (seed % 3 == 1).then_some(workloads::FAMILY_PAUSE);
         plan.slow_notes_percent = if seed % 7 >= 4 { 20 } else { 0 };
@@ -287,6 +290,7 @@ impl Plan {
             wards: None,
             balances: false,
             are_slow_in_turn: false,
+            has_busy_nodes: false,
             is_gray: false,
             has_sessions: false,
             derived: None,

@@ -262,7 +262,7 @@ struct Run<'a> {
 impl<'a> Run<'a> {
     fn new(plan: &'a Plan, trace: Arc<Trace>) -> Self {
         let (names, nodes) = (host_names(plan), plan.machines.len());
-        let world = Arc::new(World::new(&names, plan.seed, trace).with(plan.bug));
+        let world = Arc::new(World::new(&names, plan.seed, trace).with(plan.bug).with_busy_nodes(plan.has_busy_nodes));
         let entered = simulation::enter(Rc::new(crate::world::Entrance(world.clone())));
         let sim = network(plan);
         let watches = world.hosts()[..nodes].iter().map(|host| Watch::new(host.clone(), plan)).collect();

@@ -29,6 +29,8 @@ const BOOT_START_NANOS: u64 = 1_000_000_000_000;
 const PHASE_TAIL: Duration = Duration::from_millis(10);
 /// Time for which a host is in [`Phase::Split`] after a step of a split.
 const SPLIT_STEP_LASTS: Duration = Duration::from_millis(30);
+/// Busy nodes are so for this long, and then idle for as long, so that faults also meet the start and the end of their rounds.
+const BUSY_PERIOD: Duration = Duration::from_millis(700);
 
 /// All hosts of a run.
 #[derive(Debug)]
@@ -41,6 +43,7 @@ pub struct World {
     looked_into: Mutex<Option<Arc<Host>>>,
     /// Bug in every process.
     planted: Option<Bug>,
+    has_busy_nodes: bool,
     /// Steps of splits that the run has not yet reacted to.
     reached: Mutex<Vec<Reached>>,
     pub mishaps: Mutex<Mishaps>,
@@ -126,10 +129,17 @@ impl World {
             runtimes: Mutex::default(),
             looked_into: Mutex::default(),
             planted: None,
+            has_busy_nodes: false,
             reached: Mutex::default(),
             mishaps: Mutex::default(),
             happened: Mutex::default(),
         }
+    }
+
+    /// Chooses whether the nodes act at times as if they lacked processor time.
+    #[must_use]
+    pub fn with_busy_nodes(self, has_busy_nodes: bool) -> Self {
+        Self { has_busy_nodes, ..self }
     }
 
     /// Plants `bug` in all processes.
@@ -240,6 +250,11 @@ impl simulation::World for Entrance {
             self.0.happened.lock().push("shed commands");
         }
         sheds
+    }
+
+    fn is_busy(&self) -> bool {
+        let is_busy_now = |host: Arc<Host>| (host.elapsed().as_millis() / BUSY_PERIOD.as_millis()).is_multiple_of(2);
+        self.0.has_busy_nodes && self.0.running().is_some_and(is_busy_now)
     }
 
     fn reach(&self, step: SplitStep, part: Part) {

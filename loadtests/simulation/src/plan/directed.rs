@@ -43,6 +43,7 @@ impl Plan {
             wards: None,
             balances: false,
             are_slow_in_turn: false,
+            has_busy_nodes: false,
             is_gray: false,
             has_sessions: false,
             derived: None,
