@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::arguments::Arguments;
 use crate::listen::{self, Listen};
-use crate::nearby::{Addresses, Note};
+use crate::nearby::{self, Addresses, Note};
 use crate::nodes::{Nodes, Number};
 use crate::settings::Settings;
 use crate::starting;
@@ -91,6 +91,24 @@ impl Options {
             settings,
             additions: None,
         }
+    }
+
+    /// Keeps the commands in the project's folder from other clusters while this one starts. Fails if it already runs.
+    pub(crate) fn announce(&self, data: &Path) -> anyhow::Result<()> {
+        if let Some(found) = nearby::read(data).filter(|found| found.is_serving) {
+            bail!(
+                "this project's cluster already runs at {}, so the folder {} is in use by another process. Stop that cluster first",
+                found.addresses.url,
+                data.display()
+            );
+        }
+
+        let gateway = &self.settings.gateway;
+        let url = url_of(&gateway.tls, &self.listen.at(self.gateway_port));
+        let admin_url = url_of(&gateway.admin_tls, &self.listen.at(self.admin_port));
+        // The start itself reports a folder that cannot be written.
+        _ = Note::announce(data, &Addresses { url, admin_url });
+        Ok(())
     }
 
     /// Warns on standard error, or in the log if that belongs to a user's program.
@@ -197,7 +215,7 @@ impl Cluster {
         url_of(&options.settings.gateway.admin_tls, self.gateway.admin_address())
     }
 
-    /// Tells the commands in the project's folder where this cluster is, until the note is dropped.
+    /// Tells the commands in the project's folder that this cluster serves, and where, until the note is dropped.
     pub(crate) fn note_addresses(&self, options: &Options, data: &Path) -> Option<Note> {
         let addresses = Addresses { url: self.url(options), admin_url: self.admin_url(options) };
         Note::write(data, &addresses).unwrap_or_else(|error| {

@@ -4,11 +4,12 @@ use std::path::{Path, PathBuf};
 
 use berth_shared::process::config;
 use clap::error::ErrorKind;
+use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
 use crate::arguments::Arguments;
-use crate::nearby::{self, Addresses};
+use crate::nearby::{self, Addresses, Found};
 use crate::typescript::{deploy, history, project, testing};
 use crate::{
     archive, calls, entities, init, k6, nodes, output, overview, penalties, recover, secure, split, status, types,
@@ -26,6 +27,9 @@ pub(crate) struct CommandLine {
     pub(crate) command: Option<Command>,
     #[command(flatten)]
     pub(crate) cluster: Arguments,
+    /// The data folder of the project's cluster, if the subcommand would call that cluster and it does not serve.
+    #[arg(skip)]
+    pub(crate) absent: Option<PathBuf>,
 }
 
 /// Subcommands. Without one, the program runs a cluster.
@@ -64,11 +68,14 @@ pub(crate) enum Command {
 
 impl CommandLine {
     pub(crate) fn of_process() -> Result<Self, clap::Error> {
-        let cluster = std::env::current_dir().ok().and_then(|folder| nearby::find(&folder));
-        let matches =
-            Self::command().mut_subcommands(|command| with_defaults(command, cluster.as_ref())).try_get_matches()?;
+        let found = std::env::current_dir().ok().and_then(|folder| nearby::find(&folder));
+        let cluster = found.as_ref().filter(|found| found.is_serving).map(|found| &found.addresses);
+        let matches = Self::command().mut_subcommands(|command| with_defaults(command, cluster)).try_get_matches()?;
         check_paths(&matches).map_err(|error| clap::Error::raw(ErrorKind::ValueValidation, format!("{error}\n")))?;
-        Self::from_arg_matches(&matches)
+
+        let is_absent = |found: &Found| !found.is_serving && !found.addresses.are_default();
+        let absent = found.filter(|found| is_absent(found) && calls_unnamed_cluster(&matches)).map(|found| found.data);
+        Ok(Self { absent, ..Self::from_arg_matches(&matches)? })
     }
 
     /// The configuration file of the program's kinds.
@@ -96,12 +103,30 @@ fn with_defaults(command: clap::Command, cluster: Option<&Addresses>) -> clap::C
             _ => return option,
         };
         let help = format!("{} [variable: {variable}]", option.get_help().map(ToString::to_string).unwrap_or_default());
-        let value = std::env::var(variable).ok().map(|value| value.trim().to_owned());
-        match value.filter(|value| !value.is_empty()).or(otherwise) {
+        match value_of(variable).or(otherwise) {
             Some(value) => option.help(help).default_value(&*value.leak()),
             None => option.help(help),
         }
     })
+}
+
+/// True if the subcommand calls a cluster, and neither `--url` nor its variable says which.
+fn calls_unnamed_cluster(matches: &ArgMatches) -> bool {
+    let Some((name, options)) = matches.subcommand() else { return false };
+    let has = |id: &str| options.try_contains_id(id).unwrap_or(false);
+    let is_offline = match name {
+        "types" | "k6" => has("folder"),
+        "deploy" => has("out"),
+        _ => !has("address"),
+    };
+    let [url, _, admin_url, ..] = config::CLIENT_VARIABLES;
+    let variable = if PUBLIC.contains(&name) { url } else { admin_url };
+    !is_offline && options.value_source("address") == Some(ValueSource::DefaultValue) && value_of(variable).is_none()
+}
+
+/// An empty variable counts as unset.
+fn value_of(variable: &str) -> Option<String> {
+    std::env::var(variable).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
 }
 
 /// Checks every option that is a path, also in subcommands.

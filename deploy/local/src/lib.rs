@@ -133,6 +133,10 @@ fn run_command(kinds: Kinds<'_>, indexes: Vec<IndexConfig>, page: Option<site::F
         return code;
     }
     let ended = match CommandLine::of_process() {
+        Ok(CommandLine { absent: Some(data), .. }) => Err(anyhow::anyhow!(
+            "this project's cluster, whose data is in {}, has stopped or is still starting. Start it, or name a cluster with --url URL",
+            data.display()
+        )),
         Ok(line) => run(&line, || kinds(line.config()), indexes, page),
         Err(mistake) if mistake.use_stderr() => mistake.exit(),
         Err(help) => output::judge(help.print()).map(|_| ExitCode::SUCCESS),
@@ -147,7 +151,7 @@ fn run_command(kinds: Kinds<'_>, indexes: Vec<IndexConfig>, page: Option<site::F
 }
 
 fn run(
-    CommandLine { command, cluster: arguments }: &CommandLine,
+    CommandLine { command, cluster: arguments, .. }: &CommandLine,
     kinds: impl FnOnce() -> anyhow::Result<Registry>,
     indexes: Vec<IndexConfig>,
     page: Option<site::Files>,
@@ -214,6 +218,7 @@ fn run(
         .transpose()?;
     let data = temporary.as_ref().map_or(arguments.data.as_path(), |folder| folder.path());
     staging::check_before_start(data)?;
+    options.announce(data)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start threads")?;
     let served = runtime.block_on(serve(arguments, options, data, page, watcher));
     runtime.shutdown_timeout(LEFT_OVER_MAX);

@@ -1,5 +1,6 @@
 //! Lets the commands in a project's folder find that project's cluster. A cluster notes its addresses in its data folder, and locks
-//! the note for as long as it runs. So a note that a killed cluster has left behind leads nobody to a port that is now another's.
+//! the note for as long as it serves. A note without a lock stays, and makes commands refuse: its ports may now be another cluster's,
+//! and so may the default ones.
 #![expect(clippy::disallowed_methods, reason = "the user's files are in no simulation")]
 
 use std::fs::{self, File, TryLockError};
@@ -7,6 +8,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use berth_shared::process::private;
 use serde::{Deserialize, Serialize};
 
 /// The default of `--data`. Commands look in no other folder.
@@ -22,10 +24,25 @@ pub(crate) struct Addresses {
     pub(crate) admin_url: String,
 }
 
-/// Dropping it removes the note.
+impl Addresses {
+    /// True if commands use these addresses even without a note.
+    pub(crate) fn are_default(&self) -> bool {
+        self.url == "http://127.0.0.1:8080" && self.admin_url == "http://127.0.0.1:8090"
+    }
+}
+
+/// What a note says about its cluster.
+#[derive(Debug)]
+pub(crate) struct Found {
+    pub(crate) data: PathBuf,
+    pub(crate) addresses: Addresses,
+    /// False if the cluster has stopped, or is still starting.
+    pub(crate) is_serving: bool,
+}
+
+/// Dropping it unlocks the note.
 #[derive(Debug)]
 pub(crate) struct Note {
-    path: PathBuf,
     _lock: File,
 }
 
@@ -40,30 +57,59 @@ impl Note {
         let mut file = tempfile::NamedTempFile::new_in(data)?;
         file.write_all(&serde_json::to_vec(addresses)?)?;
         file.as_file().lock()?;
-        let path = data.join(FILE);
-        Ok(Some(Self { _lock: file.persist(&path)?, path }))
+        Ok(Some(Self { _lock: file.persist(data.join(FILE))? }))
+    }
+
+    /// Writes a note without a lock, for a cluster that is about to start. Default addresses replace no earlier note, because the
+    /// start may fail on finding another cluster there.
+    pub(crate) fn announce(data: &Path, addresses: &Addresses) -> io::Result<()> {
+        if addresses.are_default() || !data.ends_with(DATA) {
+            return Ok(());
+        }
+        private::make_folder(data)?;
+        Self::write(data, addresses).map(drop)
     }
 }
 
-impl Drop for Note {
-    fn drop(&mut self) {
-        // A note without a lock does no harm.
-        _ = fs::remove_file(&self.path);
-    }
+/// The nearest cluster whose data is in `folder` or in a folder above it.
+pub(crate) fn find(folder: &Path) -> Option<Found> {
+    folder.ancestors().find_map(|project| read(&project.join(DATA)))
 }
 
-/// The addresses of the nearest running cluster whose data is in `folder` or in a folder above it.
-pub(crate) fn find(folder: &Path) -> Option<Addresses> {
-    folder.ancestors().find_map(|project| read(&project.join(DATA).join(FILE)))
-}
-
-fn read(path: &Path) -> Option<Addresses> {
+/// The cluster of this data folder.
+pub(crate) fn read(data: &Path) -> Option<Found> {
+    let path = &data.join(FILE);
     // Commands send credentials, so another user's note, as in /tmp, must not direct them. Opening a pipe would block.
     let is_own = |found: fs::Metadata| found.is_file() && found.uid() == rustix::process::geteuid().as_raw();
     let file = fs::metadata(path).is_ok_and(is_own).then(|| File::open(path))?.ok()?;
-    let is_running = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
-    if !is_running || !file.metadata().is_ok_and(is_own) {
+    if !file.metadata().is_ok_and(is_own) {
         return None;
     }
-    serde_json::from_reader(io::BufReader::new(file.take(FILE_BYTES_MAX))).ok()
+    let is_serving = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+    let addresses = serde_json::from_reader(io::BufReader::new(file.take(FILE_BYTES_MAX))).ok()?;
+    Some(Found { data: data.to_owned(), addresses, is_serving })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_note_outlasts_its_cluster_and_a_failed_start() {
+        let project = tempfile::tempdir().unwrap();
+        let data = project.path().join(DATA);
+        let at = |port: u16| Addresses {
+            url: format!("http://127.0.0.1:{port}"),
+            admin_url: format!("http://127.0.0.1:{}", port + 10),
+        };
+
+        Note::announce(&data, &at(8180)).unwrap();
+        assert_eq!(find(project.path()).unwrap().addresses, at(8180));
+        let note = Note::write(&data, &at(8280)).unwrap();
+        assert!(find(project.path()).unwrap().is_serving);
+
+        drop(note);
+        Note::announce(&data, &at(8080)).unwrap();
+        assert_eq!(find(project.path()).unwrap().addresses, at(8280));
+    }
 }
