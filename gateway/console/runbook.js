@@ -24,7 +24,10 @@ export function runbookView({ root, signal, path: [name = "runbooks"] }) {
     const { data: page, error } = await attempt(fetchPage(name, signal));
     if (signal.aborted) return;
     if (error) return render(root, heading("Runbook"), failure(error, load));
-    if (!page) return render(root, heading("Runbook"), h("div.card", null, empty("This gateway has no such runbook")));
+    if (!page) {
+      const index = h("a", { href: runbookLink("runbooks") }, "See all runbooks");
+      return render(root, heading("Runbook"), h("div.card", null, empty("This gateway has no such runbook", index)));
+    }
 
     const [title, pointer] = page;
     const moved = title?.id === MOVED && pointer?.children.filter(isBranch).find((part) => part.target)?.target;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
 use berth_shared::progress::{Bar, Unit, Work};
 use berth_shared::seam::Seams;
 use berth_shared::views::undeletion_view::{Ask, Loss, PATH, Reason, Stage, UndeletionView};
@@ -78,7 +78,7 @@ pub(crate) async fn run(Arguments { entity, confirm, json, address, access }: &A
         }
         with_descendants(&port, &mut bar, ask, view).await
     };
-    let answer = Box::pin(asked).await;
+    let answer = Box::pin(asked).await.map_err(explain);
     let view = match reached {
         Stage::Deleted => answer?,
         Stage::Undeleting => answer.context("the undeletion has begun, and goes on without this command")?,
@@ -103,6 +103,19 @@ pub(crate) async fn run(Arguments { entity, confirm, json, address, access }: &A
         Stage::Undeleted => ExitCode::SUCCESS,
         Stage::Deleted | Stage::Undeleting => UNCONFIRMED.into(),
     })
+}
+
+/// Adds the likely remedy to an error of the admin port.
+fn explain(error: Error) -> anyhow::Error {
+    match error {
+        Error::Refused { address, path, status } => anyhow!(
+            "{address} answers {path} with {status}: is it the admin port of a gateway of this release? By default, that is 8090"
+        ),
+        Error::Unavailable(_) | Error::InDoubt(_) => {
+            anyhow!("{error}. `berth status` shows whether a shard has lost its owner or its quorum")
+        }
+        error => error.into(),
+    }
 }
 
 /// Adds all pages of descendants to a view.

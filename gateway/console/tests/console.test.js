@@ -546,6 +546,8 @@ function ofOneNode() {
 
     await visit(["runbooks", "nothing"]);
     await page.getByText("This gateway has no such runbook").waitFor();
+    await page.getByRole("link", { name: "See all runbooks" }).click();
+    await page.locator("article").waitFor();
 
     await visit(["runbooks", "overload"]);
     await page.waitForFunction(() => Math.abs(document.getElementById("overload")?.getBoundingClientRect().top) < 50);

@@ -89,7 +89,8 @@ pub(crate) async fn run(Arguments { change, address, access }: &Arguments) -> an
         None => nodes.iter().map(row).collect::<Vec<_>>().join("\n"),
         Some(Change::Add) => {
             let node = port.post("").await?;
-            output::line(&format!("{} has started, and is taking over shards.", node.name))?;
+            let work = if nodes.iter().any(is_down) { "trying to join the cluster" } else { "taking over shards" };
+            output::line(&format!("{} has started, and is {work}.", node.name))?;
             port.outcome(&node).await?
         }
         Some(Change::Drain { node }) => {
@@ -203,8 +204,7 @@ impl Port<'_> {
 /// because shards may then lack a majority until the user's next command.
 fn judge(changed: &LocalNode, nodes: &[LocalNode]) -> anyhow::Result<Option<String>> {
     let name = &changed.name;
-    let is_down = |node: &&LocalNode| matches!(node.state, LocalState::Killed | LocalState::Failed);
-    let down: Vec<&str> = nodes.iter().filter(is_down).map(|node| &*node.name).collect();
+    let down: Vec<&str> = nodes.iter().filter(|node| is_down(node)).map(|node| &*node.name).collect();
 
     match nodes.iter().find(|node| node.name == *name) {
         None if changed.state == LocalState::Draining => Ok(Some(format!("{name} has left the cluster."))),
@@ -215,6 +215,10 @@ fn judge(changed: &LocalNode, nodes: &[LocalNode]) -> anyhow::Result<Option<Stri
         Some(node) if down.is_empty() => Ok(node.is_ready.then(|| format!("{name} is ready."))),
         Some(_) => Ok(Some(format!("That goes on in the background, and may have to wait for {}.", down.join(", ")))),
     }
+}
+
+fn is_down(node: &LocalNode) -> bool {
+    matches!(node.state, LocalState::Killed | LocalState::Failed)
 }
 
 fn row(node: &LocalNode) -> String {

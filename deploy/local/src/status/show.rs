@@ -218,7 +218,9 @@ fn row(seen: &Seen, member: &MemberView) -> Row {
     let owned = shards().filter(|group| group.owner.as_ref().is_some_and(is_it)).count();
     let held = shards().filter(|group| group.replicas.iter().any(is_it)).count();
     let (state, colour) = state(member);
-    let load = member.load;
+    // The last figures of a silent node would pass for present ones.
+    let is_silent = !member.answered || member.suspected_since.is_some();
+    let load = member.load.filter(|_| !is_silent);
     Row {
         cells: [
             member.id.map_or_else(unknown, |id| id.to_string()),
@@ -230,7 +232,7 @@ fn row(seen: &Seen, member: &MemberView) -> Row {
             member.machine.clone().unwrap_or_else(unknown),
             member.version.clone().unwrap_or_else(unknown),
             load.map_or_else(unknown, |load: Load| format!("{} %", load.cpu_percent)),
-            super::load::of_node(seen, member.id).unwrap_or_else(unknown),
+            super::load::of_node(seen, member.id).filter(|_| !is_silent).unwrap_or_else(unknown),
             load.map_or_else(unknown, |load| bytes(load.resident_bytes)),
             load.map_or_else(unknown, |load| load.requests_per_second.to_string()),
             owned.to_string(),

@@ -148,6 +148,14 @@ fn replicas_that_are_not_raised_are_waited_for() {
 }
 
 #[test]
+fn a_silent_node_shows_no_load() {
+    let mut seen = settled();
+    seen.cluster.members[2].answered = false;
+    let shown = show(&seen, PLAIN);
+    assert_eq!(shown.matches("12 %").count(), 2, "{shown}");
+}
+
+#[test]
 fn a_cluster_at_rest_is_a_table_and_one_line() {
     let expected = "\
 Cluster 00000000000000000000000000000007: 3 members, 3 shards, plan 8

@@ -90,17 +90,43 @@ async fn commands_find_the_cluster_of_their_project() {
     assert!(run(&["node"], &[]).starts_with("node-1 "));
     assert!(run(&["status", "--help"], &[("BERTH_ADMIN_URL", "http://a:1")]).contains("[default: http://a:1]"));
 
+    let (_, again) = refused(&["--data", project.path().join("data").to_str().unwrap()]).await;
+    assert!(again.contains(&format!("already runs at {url}")), "{again}");
+
     local.kill();
-    assert!(project.path().join("data/.berth-cluster.json").exists());
     let is_forgotten = || run(&["call", "--help"], &[]).contains("[default: http://127.0.0.1:8080]");
     eventually(async || is_forgotten().then_some(()).ok_or_else(|| "the dead cluster is found".to_owned())).await;
+    let is_refused = |words: &[&str], variables: &[(&str, &str)]| {
+        let mut command = command(env!("CARGO_BIN_EXE_berth"));
+        let inside = command.current_dir(project.path()).envs(variables.iter().copied());
+        String::from_utf8(inside.args(words).output().unwrap().stderr).unwrap().contains("has stopped or is still")
+    };
+    assert!(is_refused(&["status", "--check"], &[]) && is_refused(&["get", "counter/a"], &[]));
+    assert!(is_refused(&["calls", "release"], &[]));
+
+    let other = &Local::shared().await.greeting.admin;
+    assert!(!is_refused(&["calls", "release", "--url", other], &[]));
+    assert!(!is_refused(&["node"], &[("BERTH_ADMIN_URL", other.as_str())]));
+    for offline in [&["runbook"][..], &["types", "--kinds", "none"], &["deploy", "none", "--out", "file"]] {
+        assert!(!is_refused(offline, &[]), "{offline:?}");
+    }
 }
 
 #[tokio::test]
 async fn a_runbook_needs_no_cluster() {
     let text = printed(&["runbook", "node-gives-way"]).await;
     assert!(text.starts_with("## A node gives way\n") && text.ends_with("unreachable.md#a-node-gives-way"), "{text}");
-    assert!(refused(&["runbook", "disk-ful"]).await.1.contains("no finding \"disk-ful\""));
+    let (_, errors) = refused(&["runbook", "disk-ful"]).await;
+    assert!(errors.contains("no finding \"disk-ful\"") && errors.contains("disk-full"), "{errors}");
+    assert!(printed(&["runbook", "lost-quorum"]).await.starts_with("# A shard has lost its quorum"));
+    let names = printed(&["runbook"]).await;
+    assert!(["disk-full", "lost-quorum"].iter().all(|name| names.lines().any(|line| line == *name)), "{names}");
+}
+
+#[tokio::test]
+async fn undelete_asks_for_a_gateway() {
+    let (_, errors) = refused(&["undelete", "counter/a", "--url", &Local::shared().await.greeting.url]).await;
+    assert!(errors.contains("the admin port of a gateway") && !errors.contains("7490"), "{errors}");
 }
 
 #[tokio::test]
