@@ -52,6 +52,7 @@ def test_demonstration_of_the_readme_loses_no_write(start_cluster, programs, ful
     successor = re.findall(r"berth-served-by: shard=\d+, node=(node-\d)", done.stdout)[-1]
     assert successor != killed
     assert cluster.state("cart", "alice")["totalCents"] == 13500
+    assert cluster.gateway.log().count("group stopped") < 50, "the killed node has proposed its commands in a loop"
 
 
 @pytest.mark.parametrize("language", ["rust", "typescript"])

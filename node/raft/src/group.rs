@@ -388,7 +388,9 @@ impl<R: Runtime> Group for RaftGroup<R> {
             let leader = LeaderId { term, voted_for: self.replica.0 }.to_committed();
             let written = self.raft.write(Proposal(batch)).with_leader(leader).responder(callback).await;
             if let Err(error) = written {
-                tracing::error!(shard = %self.shard, %error, "group stopped");
+                // The task that would report this may have ended too. The executor would then propose the same commands in a loop.
+                self.leadership.revoke(term);
+                tracing::warn!(shard = %self.shard, %error, "group stopped");
             }
         })
     }
