@@ -186,6 +186,12 @@ impl RunQueue {
         self.0.state.lock().limit <= LIMIT_START / 2
     }
 
+    /// Makes [`Self::is_saturated`] true, although no request has to wait.
+    #[cfg(test)]
+    pub(crate) fn pretend_saturation(&self) {
+        self.0.state.lock().limit = LIMIT_MIN;
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.0.state.lock().len()
     }

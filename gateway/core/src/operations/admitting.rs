@@ -125,7 +125,7 @@ impl<N: Nodes> Entrance<N> {
         let refuse = |refused| {
             self.forward.report(refused, Class::new(Sort::Commands, ""), Some(key));
             self.note_overload(key);
-            self.refuse(LimitReached::Entity)
+            self.refuse(LimitReached::Entity).or_own_overload(&self.admission)
         };
 
         let arrival = Arrival { tenant: key.hash64(), now, is_admitted: false };

@@ -200,7 +200,7 @@ impl<N: Nodes> Commands<N> {
             Code::NeedsUpdate if key.kind() == groups::KIND && command.sequence.is_none() => groups::KEYS_NOT_YET,
             Code::NeedsUpdate if !self.forward.nodes().is_replicated(key.kind()) => sequence::NOT_YET,
             Code::UnknownOutcome if is_keyless(command) => RETRY_WITH_SEQUENCE,
-            _ => return Problem::given_up(code),
+            _ => return Problem::given_up(code).or_own_overload(&self.forward.admission),
         };
         Problem::new(code, detail)
     }

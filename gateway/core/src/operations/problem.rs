@@ -13,8 +13,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::staleness::Lag;
-use crate::admission::LimitReached;
 use crate::admission::callers::Exceeded;
+use crate::admission::{Admission, LimitReached};
 use crate::forward::Acting;
 use crate::forward::scatter::Failure;
 
@@ -316,6 +316,15 @@ impl Problem {
             LimitReached::Processor => "this gateway lacks processor time for its requests; this one was not applied",
         };
         Self::new(Code::Overloaded, detail)
+    }
+
+    /// Names this gateway as the cause of an overload while it is saturated. It is then late to read the answers of nodes, so its
+    /// gates fill even if the nodes are idle.
+    pub(super) fn or_own_overload(self, admission: &Admission) -> Self {
+        if self.0.code == ProblemCode::Shared(Code::Overloaded) && admission.run_queue.is_saturated() {
+            return Self::limit_reached(LimitReached::Processor);
+        }
+        self
     }
 
     /// The caller has reached one of its own limits.

@@ -136,7 +136,8 @@ impl<N: Nodes> Reads<N> {
             }
         };
 
-        let reply = reply.map_err(|code| Problem::given_up_for(acting, code))?;
+        let reply =
+            reply.map_err(|code| Problem::given_up_for(acting, code).or_own_overload(&self.forward.admission))?;
         let (response, lag) = staleness::unwrapped(reply.response());
         let lag = lag.or(lag_of_past);
         let Response::State { version, state, seen } = response else {
@@ -175,7 +176,7 @@ impl<N: Nodes> Reads<N> {
         let page = Page { consistency: staleness::of_key(nodes, key, page.consistency, session), ..page };
         let reply = self.forward.events(acting, key, page, traceparent, time).await.map_err(|code| match code {
             Code::NeedsUpdate if page.upcasts && !acting.is_checked() => Problem::new(code, UPCAST_NOT_YET),
-            code => Problem::given_up_for(acting, code),
+            code => Problem::given_up_for(acting, code).or_own_overload(&self.forward.admission),
         })?;
 
         let (response, lag) = staleness::unwrapped(reply.response());

@@ -71,6 +71,28 @@ async fn nodes_learn_the_source_of_lasting_refusals() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_saturated_gateway_names_itself_in_refusals() {
+    for (method, path, is_saturated) in [("GET", ALICE, true), ("POST", ADD, true), ("POST", ADD, false)] {
+        let api = roomy();
+        takes(&api, 1400);
+        if is_saturated {
+            api.operations.forward.admission.run_queue.pretend_saturation();
+        }
+
+        let asking = (0..1000_u64).map(async |number| {
+            api.operations.seams.spawner.sleep(Duration::from_millis(5 * number)).await;
+            ask(&api, method, path, &[], "").await
+        });
+        let refusals: Vec<_> = join_all(asking).await.into_iter().filter(|answer| answer.status == 429).collect();
+        assert!(!refusals.is_empty());
+        for refusal in refusals {
+            let problem = refusal.json();
+            assert_eq!(problem["detail"].as_str().unwrap().contains("lacks processor time"), is_saturated, "{problem}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn commands_of_clients_that_have_left_still_fill_the_window() {
     let api = roomy();
     takes(&api, 1500);
