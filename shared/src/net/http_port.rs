@@ -269,6 +269,9 @@ where
                 if self.places.available_permits() == 0 {
                     lobby.close_oldest();
                 }
+                if let Some(closed) = lobby.take_closed(clock.now()) {
+                    tracing::warn!(closed, "new connections were closed unread, for lack of processor time");
+                }
 
                 let next = unconstrained(self.next_connection(listener));
                 match if lobby.is_empty() { Some(next.await) } else { spawner.timeout(LOBBY_INTERVAL, next).await } {

@@ -15,6 +15,8 @@ use crate::seam::BootInstant;
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// A connection counts as starting for at most one or two periods. If it takes longer, it waits for something else.
 const PERIOD: Duration = Duration::from_millis(500);
+/// Closed connections are reported at most this often.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Says how many connections may be starting just now. It is told the longest wait.
 #[derive(Clone)]
@@ -30,11 +32,21 @@ pub(super) struct Lobby<T> {
     /// Their clones count the connections that began to start in this period, and in the one before.
     starting: [Starting; 2],
     period_began: BootInstant,
+    /// The connections that were closed since the last report.
+    closed: u64,
+    next_report: BootInstant,
 }
 
 impl<T> Lobby<T> {
     pub(super) fn new(limit: StartLimit) -> Self {
-        Self { limit, waiting: VecDeque::new(), starting: Default::default(), period_began: BootInstant(0) }
+        Self {
+            limit,
+            waiting: VecDeque::new(),
+            starting: Default::default(),
+            period_began: BootInstant(0),
+            closed: 0,
+            next_report: BootInstant(0),
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -47,7 +59,9 @@ impl<T> Lobby<T> {
 
     /// Returns a connection that may start now.
     pub(super) fn pop(&mut self, now: BootInstant) -> Option<(T, Starting)> {
-        while self.waiting.pop_front_if(|(since, _)| now.since(*since) >= WAIT_MAX).is_some() {}
+        while self.waiting.pop_front_if(|(since, _)| now.since(*since) >= WAIT_MAX).is_some() {
+            self.closed += 1;
+        }
         if now.since(self.period_began) >= PERIOD {
             self.starting = [Starting::default(), std::mem::take(&mut self.starting[0])];
             self.period_began = now;
@@ -61,7 +75,16 @@ impl<T> Lobby<T> {
 
     /// Frees a place for a newer connection.
     pub(super) fn close_oldest(&mut self) {
-        self.waiting.pop_front();
+        self.closed += u64::from(self.waiting.pop_front().is_some());
+    }
+
+    /// If a report is due, returns how many connections were closed since the last one.
+    pub(super) fn take_closed(&mut self, now: BootInstant) -> Option<u64> {
+        if self.closed == 0 || now < self.next_report {
+            return None;
+        }
+        self.next_report = now + REPORT_INTERVAL;
+        Some(std::mem::take(&mut self.closed))
     }
 
     /// Lets all connections start from now on.
@@ -118,6 +141,20 @@ mod tests {
         assert!(lobby.pop(START).is_none());
         lobby.push(2, START + PERIOD);
         assert_eq!(start(&mut lobby, START + PERIOD).0, [2]);
+    }
+
+    #[test]
+    fn closed_connections_are_reported_at_intervals() {
+        let mut lobby = lobby_of_five();
+        assert_eq!(lobby.take_closed(START), None);
+        lobby.close_oldest();
+        assert_eq!(lobby.take_closed(START), Some(1));
+
+        lobby.close_oldest();
+        assert_eq!(lobby.take_closed(START + PERIOD), None);
+        assert!(lobby.pop(START + WAIT_MAX).is_none());
+        lobby.close_oldest();
+        assert_eq!(lobby.take_closed(START + REPORT_INTERVAL), Some(4));
     }
 
     #[test]
