@@ -27,9 +27,9 @@ pub(crate) struct CommandLine {
     pub(crate) command: Option<Command>,
     #[command(flatten)]
     pub(crate) cluster: Arguments,
-    /// The data folder of the project's cluster, if the subcommand would call that cluster and it does not serve.
+    /// The project's cluster, if the subcommand would call it and it does not serve.
     #[arg(skip)]
-    pub(crate) absent: Option<PathBuf>,
+    pub(crate) absent: Option<Found>,
 }
 
 /// Subcommands. Without one, the program runs a cluster.
@@ -73,8 +73,7 @@ impl CommandLine {
         let matches = Self::command().mut_subcommands(|command| with_defaults(command, cluster)).try_get_matches()?;
         check_paths(&matches).map_err(|error| clap::Error::raw(ErrorKind::ValueValidation, format!("{error}\n")))?;
 
-        let is_absent = |found: &Found| !found.is_serving && !found.addresses.are_default();
-        let absent = found.filter(|found| is_absent(found) && calls_unnamed_cluster(&matches)).map(|found| found.data);
+        let absent = found.filter(|found| !found.is_serving && calls_unnamed_cluster(&matches));
         Ok(Self { absent, ..Self::from_arg_matches(&matches)? })
     }
 

@@ -133,9 +133,9 @@ fn run_command(kinds: Kinds<'_>, indexes: Vec<IndexConfig>, page: Option<site::F
         return code;
     }
     let ended = match CommandLine::of_process() {
-        Ok(CommandLine { absent: Some(data), .. }) => Err(anyhow::anyhow!(
+        Ok(CommandLine { absent: Some(found), .. }) if !found.allows_default_ports() => Err(anyhow::anyhow!(
             "this project's cluster, whose data is in {}, has stopped or is still starting. Start it, or name a cluster with --url URL",
-            data.display()
+            found.data.display()
         )),
         Ok(line) => run(&line, || kinds(line.config()), indexes, page),
         Err(mistake) if mistake.use_stderr() => mistake.exit(),

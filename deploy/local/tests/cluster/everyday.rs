@@ -110,6 +110,14 @@ async fn commands_find_the_cluster_of_their_project() {
     for offline in [&["runbook"][..], &["types", "--kinds", "none"], &["deploy", "none", "--out", "file"]] {
         assert!(!is_refused(offline, &[]), "{offline:?}");
     }
+
+    // A cluster with other data stands in, if it has left its note there.
+    let second = project.path().join("data/.berth-second-cluster.json");
+    std::fs::write(&second, format!(r#"{{"url":"{other}","adminUrl":"{other}"}}"#)).unwrap();
+    assert!(is_refused(&["node"], &[]));
+    let note = std::fs::File::open(second).unwrap();
+    note.lock().unwrap();
+    assert!(run(&["node"], &[]).starts_with("node-1 "));
 }
 
 #[tokio::test]
