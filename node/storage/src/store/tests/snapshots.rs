@@ -294,10 +294,16 @@ async fn snapshots_are_whole_while_all_else_goes_on() {
         stores.push((Store::open(&disk, flushed_journal(), config.clone(), seams.clone()).await.unwrap(), disk));
     }
     let (source, target) = (stores[0].0.clone(), stores[1].0.clone());
-    let write = |store: Store, shard| async move {
-        for index in 1..=LAST {
-            let entities = vec![added("a", index, index, 300), added("b", index, index, 300)];
-            store.write(Changes { shard, ..changes(index, entities) }).await.unwrap();
+    let installed = tokio::sync::watch::Sender::new(0);
+    let write = |store: Store, shard| {
+        let mut installed = installed.subscribe();
+        async move {
+            for index in 1..=LAST {
+                // Otherwise the writers of a busy machine may finish within two installations.
+                installed.wait_for(|newest| index <= newest + LAST / 5).await.unwrap();
+                let entities = vec![added("a", index, index, 300), added("b", index, index, 300)];
+                store.write(Changes { shard, ..changes(index, entities) }).await.unwrap();
+            }
         }
     };
     let writers = [
@@ -346,6 +352,7 @@ async fn snapshots_are_whole_while_all_else_goes_on() {
         staging.commit().await.unwrap().publish();
         assert_eq!(target.shard_head(SHARD).unwrap().applied, head.applied);
         (newest, installs) = (index, installs + 1);
+        installed.send_replace(newest);
     }
     for writer in writers {
         writer.await.unwrap();
