@@ -82,11 +82,11 @@ impl Audit {
     /// as its checkpoint has not passed the split, because then the node can still create the half.
     pub fn reach(&self, part: Part, births: &Births) -> LogIndex {
         let (shard, log) = (part.shard(), self.journal.logs.get(&part.shard()));
-        if log.is_some_and(|log| log.is_deleted) {
-            return 0;
-        }
-        let last = log.and_then(|log| log.entries.last_key_value()).map_or(0, |(index, _)| *index);
-        let stored = self.heads.get(&shard).and_then(|head| head.applied).map(|applied| applied.index);
+        // After a recovery from before a split, the parent creates a half again that was deleted here.
+        let exists = log.is_none_or(|log| !log.is_deleted);
+        let last = log.filter(|_| exists).and_then(|log| log.entries.last_key_value()).map_or(0, |(index, _)| *index);
+        let head = self.heads.get(&shard).filter(|_| exists);
+        let stored = head.and_then(|head| head.applied).map(|applied| applied.index);
         let parent = Part::first_of(part.founded(), shard).and_then(Part::parent);
         let (None, Some(parent)) = (stored, parent) else { return last.max(stored.unwrap_or(0)) };
         if self.heads.get(&parent.shard()).and_then(|head| head.count).is_some_and(|count| count > parent.count()) {
@@ -184,6 +184,11 @@ mod tests {
         assert_eq!(audit.reach(upper, &Births::new()), 0);
         audit.heads.insert(upper.shard(), Head { count: Some(2), ..head(6) });
         assert_eq!(audit.reach(upper, &Births::new()), 6);
+
+        audit.journal.logs.insert(upper.shard(), Log { is_deleted: true, ..Log::default() });
+        assert_eq!(audit.reach(upper, &Births::new()), 0);
+        audit.heads.insert(lower, head(3));
+        assert_eq!(audit.reach(upper, &Births::new()), 9, "the split has yet to create it again");
     }
 
     #[test]
