@@ -75,6 +75,7 @@ async fn each_port_has_its_own_variables() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[expect(clippy::disallowed_methods, reason = "it plays another process, which leaves a note")]
 async fn commands_find_the_cluster_of_their_project() {
     let project = tempfile::tempdir().unwrap();
     let local = Local::start(&["--nodes", "1", "--data", project.path().join("data").to_str().unwrap()]).await;
