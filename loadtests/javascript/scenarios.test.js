@@ -61,9 +61,11 @@ const rows = (length) => ({ rows: Array.from({ length }, (_, row) => row) });
 test("passes: queries and tried runs", () => void scenario(desk).when("seat", { rows: [1, 2, 1] }).thenReply(["taken"]).thenRelative("desk.seat/test/2", null));
 test("passes: too many entities", () => void scenario(desk).when("seat", rows(256)).thenRejected("too-large"));`,
   "clock.ts": `import { kind, t } from "berth";
+const visit = t.object({ day: t.string() });
 export default kind({
-  name: "clock", state: t.integer(), initial: 0, commands: { set: t.object({}) }, events: { set: t.object({}) },
-  decide: { set: () => ({ events: [{ type: "set" }] }) }, evolve: { set: () => Date.now() },
+  name: "clock", state: t.integer(), initial: 0, commands: { set: t.object({}), visit }, events: { set: t.object({}), visit },
+  decide: { set: () => ({ events: [{ type: "set" }] }), visit: (_, data) => ({ events: [{ type: "visit", data }] }) },
+  evolve: { set: () => Date.now(), visit: (count, { day }) => count + Number(new Date().toISOString().startsWith(day)) },
 });`,
   "team.ts": `import { kind, t } from "berth";
 const [empty, member] = [{ members: [] }, t.object({ weight: t.number() })];
@@ -102,6 +104,7 @@ import clock from "./clock.ts";
 import shop from "./shop.ts";
 const ordered = () => scenario(shop).when("order", { items: [" tea "] });
 test("fails: the clock in evolve", () => void scenario(clock).when("set"));
+test("fails: a comparison with today", () => void scenario(clock).when("visit", { day: "2026-01-01" }));
 test("passes: a huge number", () => void scenario(team).when("join", { weight: 1e300 }).thenState({ members: [{ weight: 1e300 }] }));
 test("fails: a changed initial state", () => void scenario(team).when("open", { weight: 1 }));
 test("passes: relatives", () => void ordered().thenReply([[0], [0]]).thenRelative("shop.shelf/test/tea", 0));
@@ -147,7 +150,7 @@ test("the same files get the verdicts of berth test, and have coverage", () => {
   const { stdout, stderr } = vitest(".test.ts", "--reporter=json", "--outputFile=report.json", ...coverage);
   const results = read("report.json").testResults.flatMap((file) => file.assertionResults);
   const own = run("berth", "test", "kinds").stdout;
-  assert.equal(results.length, 19, stdout + stderr + JSON.stringify(read("report.json")));
+  assert.equal(results.length, 20, stdout + stderr + JSON.stringify(read("report.json")));
   for (const { title, status, failureMessages } of results) {
     const mustFail = title.startsWith("fails");
     assert.equal(status, mustFail ? "failed" : "passed", `${title}: ${failureMessages}`);
@@ -157,6 +160,7 @@ test("the same files get the verdicts of berth test, and have coverage", () => {
   assert.match(failure("an exception"), /shop\.ts:12:\d+: .*TypeError/);
   assert.match(failure("a changed initial"), /structuredClone/);
   assert.match(failure("the clock"), /the result depends on the clock/);
+  assert.match(failure("with today"), /the result depends on the clock/);
   assert.ok(own.includes(/actual: \[0,32400000,0\.\d+,0\]/.exec(failure("time and chance"))[0]), own);
 
   const { statementMap, s: counts } = Object.values(read("coverage/coverage-final.json")).find(({ path }) =>

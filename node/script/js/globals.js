@@ -41,6 +41,8 @@ export function pretend(time, work) {
  * choose one for the hour that occurs twice.
  */
 const [EARLY, LATE] = [Date.UTC(2025, 0, 1), Date.UTC(2196, 10, 20, 13, 37, 42, 123)];
+/** A time zone with summer time has its other offset then. */
+const MIDYEAR = Date.UTC(2025, 6, 1);
 /** @type {number | null} The time that `timeless` shows. */
 let shown = null;
 /** @type {Error | null} Has the place where the running function has first read that time. */
@@ -73,7 +75,7 @@ export function throwRefusal() {
 /**
  * Runs a function other than `decide` with a fixed clock and fixed random numbers, so that a replay or another node gets the same
  * result. If it reads one of them, it runs again with another, and must give the same text. `time` is that of its command, if there
- * is one, and serves only for a warning. `work` gets `input`, which saves a frequent caller from making a closure.
+ * is one, and development tries it too. `work` gets `input`, which saves a frequent caller from making a closure.
  * @type {<Result>(time: number | null, work: Work<Result>, input?: unknown, textOf?: TextOf<Result>) => Result}
  */
 export function timeless(time, work, input, textOf) {
@@ -123,11 +125,11 @@ export function resumeTimeless(time, work, input, textOf, finish) {
 /** @type {<Result>(time: number | null, work: Work<Result>, input: unknown, textOf: TextOf<Result>, result: Result) => void} */
 function repeat(time, work, input, textOf, result) {
   isRepeating = true;
-  const isSameAt = (/** @type {number} */ other, mirrors = false) =>
-    textOf(runAt(other, mirrors, work, input)) === textOf(result);
-  refuseUnless(reading, () => isSameAt(LATE));
-  refuseUnless(drawing, () => isSameAt(EARLY, true));
-  if (native.isDevelopment && time !== null) warnUnless(reading, () => isSameAt(time));
+  const text = textOf(result);
+  const textAt = (/** @type {number} */ other, mirrors = false) => textOf(runAt(other, mirrors, work, input));
+  refuseUnless(reading, () => textAt(LATE) === text);
+  refuseUnless(drawing, () => textAt(EARLY, true) === text);
+  if (native.isDevelopment && time !== null) refuseUnless(reading, () => holdsAt(time, text, textAt));
 }
 
 /** @type {<Result>(time: number, mirrors: boolean, work: Work<Result>, input: unknown) => Result} */
@@ -148,16 +150,21 @@ function refuseUnless(use, isSame) {
   throwRefusal();
 }
 
-/** @type {(use: Error | null, isSame: () => boolean) => void} */
-function warnUnless(use, isSame) {
-  try {
-    if (use === null || isSame()) return;
-  } catch {
-    // That is a difference too.
-  }
-  const text =
-    "the result would differ at the present time, but outside decide the clock shows 1 January 2025; compute it in decide";
-  warn(parse(native.placeIn(use?.stack ?? "")), text);
+/**
+ * Exposes a test such as "is it today?", which is false at both fixed times. A result that follows the season only gets a warning,
+ * because packages choose by the season for the hour that occurs twice, and either choice is valid.
+ * @type {(time: number, text: unknown, textAt: (time: number) => unknown) => boolean}
+ */
+function holdsAt(time, text, textAt) {
+  const present = textAt(time);
+  if (present === text) return true;
+  if (present !== textAt(MIDYEAR)) return false;
+
+  warn(
+    parse(native.placeIn(reading?.stack ?? "")),
+    "the result would differ at the present time, but outside decide the clock shows 1 January 2025; compute it in decide",
+  );
+  return true;
 }
 
 /** @type {(what: string) => string} */

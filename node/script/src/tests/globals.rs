@@ -86,6 +86,25 @@ fn results_depend_on_no_season_and_no_unused_number() {
 }
 
 #[test]
+fn a_comparison_with_today_fails_in_development() {
+    let source = kind_with("(_, { n }) => set(n.replace('NOW', Date.now()))", STORING);
+    let mut development = session(Options { is_development: true, ..PATIENT }, &source);
+    let mut production = session(PATIENT, &source);
+    for program in [
+        "new Date(NOW).toDateString() === new Date().toDateString()",
+        "Math.abs(Date.now() - NOW) < 7 * 864e5",
+        "if (Date.now() === NOW) throw 1; false",
+    ] {
+        let error = go(&mut development, json!({ "n": program })).unwrap_err();
+        assert!(error.contains("depends on the clock") && error.contains("into an event"), "{program}: {error}");
+        assert_eq!(go(&mut production, json!({ "n": program })).unwrap()["state"]["n"], false, "{program}");
+    }
+
+    let logged = go(&mut development, json!({ "n": "console.log(Date.now() === NOW); 1" }));
+    assert_eq!(logged.unwrap()["state"]["n"], 1);
+}
+
+#[test]
 fn a_caught_refusal_fails_and_leaves_nothing() {
     let source = kind_with("(_, { n }) => (n ? set(n) : { reply: calls })", STORING);
     let mut session = session(Options { workers: 1, ..PATIENT }, &source);

@@ -214,7 +214,8 @@ fn unlikely_times_get_a_warning_in_development() {
         let code = Code::new(modules(source), RUNTIME);
         runner.describe(&code).unwrap();
         runner.add(code);
-        let (state, input) = (r#"{"n":1}"#, r#"[{},"go",1800000000000,"x",0,"",null,"",""]"#);
+        // The command runs in July 2027.
+        let (state, input) = (r#"{"n":1}"#, r#"[{},"go",1815000000000,"x",0,"",null,"",""]"#);
         runner.invoke(Invocation { kind: "a", function: Function::Decide, state, input, seed: 0 }).output.unwrap();
         std::mem::take(&mut *lines.0.lock())
     };
@@ -224,7 +225,7 @@ fn unlikely_times_get_a_warning_in_development() {
         (with("due: () => ({ at: 300000, command: 'go' })"), "a.ts:7:", "looks like a duration"),
         (kind_with(postpones, ""), "a.ts:5:", "looks like seconds"),
         (with("initial: { n: new Date().getFullYear() }"), "a.ts:7:", "while modules load"),
-        (with("evolve: { set: () => ({ n: Date.now() === 18e11 }) }"), "a.ts:7:", "at the present time"),
+        (with("evolve: { set: () => ({ n: new Date().getMonth() === 6 }) }"), "a.ts:7:", "at the present time"),
     ] {
         let given = warnings(true, &source);
         assert!(given.len() == 1 && given[0].starts_with(place) && given[0].contains(text), "{given:?}");
