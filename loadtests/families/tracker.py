@@ -114,6 +114,14 @@ class Tracker(Cluster):
         until("the split is accepted", lambda: ask(self.gateway.admin, "POST", "/v1/cluster/split", split).status == 200)
         return split["to"]
 
+    def await_first_snapshots(self) -> None:
+        """Waits until every shard has a snapshot in the archive. No time before that can be restored."""
+
+        def is_restorable(node: Node) -> bool:
+            return metric(node.admin, "berth_node_archive_restorable_timestamp_seconds") > 0
+
+        until("the archive has its first snapshots", lambda: all(map(is_restorable, self.nodes)))
+
     def await_archive(self) -> None:
         """Waits until the archive has all that was acknowledged before."""
         began = time.monotonic()
@@ -140,7 +148,7 @@ def start_tracker(
     shards: int = SHARDS,
     settings: dict[str, str] | None = None,
 ) -> Tracker:
-    """Starts the nodes and a gateway through the fixture `start_cluster`, and deploys the kinds."""
+    """Starts the nodes and a gateway through the fixture `start_cluster`, and deploys the kinds. An archive has all later times."""
 
     def new_tracker(shape: Shape, place: Path) -> Tracker:
         place.mkdir()
@@ -149,6 +157,8 @@ def start_tracker(
 
     tracker = start_cluster(new_tracker)
     tracker.deploy()
+    if has_archive:
+        tracker.await_first_snapshots()
     return tracker
 
 
