@@ -13,10 +13,11 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use berth_shared::process::embedding::Host;
+use berth_shared::seam::spawn::Target;
 use berth_shared::seam::{Seams, Spawner};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::{Builder, Runtime};
 
 use crate::error::Error;
 use crate::fatal;
@@ -30,14 +31,14 @@ const DROPPING_MAX: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct Enclosure {
     shared: Arc<Shared>,
-    requests: Handle,
-    consensus: Option<Handle>,
+    requests: Spawner,
+    consensus: Option<Spawner>,
 }
 
 #[derive(Debug, Default)]
 struct Shared {
     /// That of consensus comes first, so that no group leads without a store. Empty once they have ended.
-    runtimes: Mutex<Vec<Runtime>>,
+    runtimes: Mutex<Vec<(Runtime, &'static Target)>>,
     /// The first fatal error.
     failure: OnceLock<String>,
 }
@@ -53,9 +54,9 @@ impl Enclosure {
                 builder.on_thread_start(move || fatal::divert(diversion.clone()));
             }
             let runtime = builder.enable_all().build()?;
-            let handle = runtime.handle().clone();
-            shared.runtimes.lock().insert(0, runtime);
-            io::Result::Ok(handle)
+            let target = Target::of(&runtime);
+            shared.runtimes.lock().insert(0, (runtime, target));
+            io::Result::Ok(Spawner::On(target))
         };
 
         let requests = start(Builder::new_multi_thread().thread_name(name))?;
@@ -69,10 +70,8 @@ impl Enclosure {
 
     /// `seams`, for work that [`Self::run`] starts.
     pub fn seams(&self, seams: Seams) -> Seams {
-        let Some(consensus) = &self.consensus else { return seams };
-        // Leaked, so that a spawner is `Copy`.
-        let on = |runtime: &Handle| Spawner::On(Box::leak(Box::new(runtime.clone())));
-        Seams { spawner: on(&self.requests), consensus: Some(on(consensus)), ..seams }
+        let Some(consensus) = self.consensus else { return seams };
+        Seams { spawner: self.requests, consensus: Some(consensus), ..seams }
     }
 
     /// Starts `work` at once. It runs on these threads, and so does every task that it starts.
@@ -108,7 +107,10 @@ impl Shared {
 
     /// Keeps the lock while it waits, so that a second call waits too.
     fn end(&self, limit: Duration) {
-        self.runtimes.lock().drain(..).for_each(|runtime| runtime.shutdown_timeout(limit));
+        let mut runtimes = self.runtimes.lock();
+        let (ending, targets): (Vec<Runtime>, Vec<&Target>) = runtimes.drain(..).unzip();
+        ending.into_iter().for_each(|runtime| runtime.shutdown_timeout(limit));
+        targets.into_iter().for_each(Target::release);
     }
 }
 
@@ -117,4 +119,23 @@ fn fail(shared: &Weak<Shared>, cause: &str) {
     let Some(shared) = shared.upgrade().filter(|shared| shared.failure.set(cause.to_owned()).is_ok()) else { return };
     std::thread::spawn(move || shared.end(DROPPING_MAX));
     tracing::error!("{cause}");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn spawners_keep_no_ended_runtime() {
+        let threads = Enclosure::start("ending", 1, Host::Embedded).unwrap();
+        let (seams, shared) = (threads.seams(Seams::system()), threads.shared.clone());
+        // Each runtime owns a diversion, which is freed together with its file descriptors.
+        assert_eq!(Arc::weak_count(&shared), 2);
+
+        threads.end().await;
+        assert_eq!(Arc::weak_count(&shared), 0);
+        for spawner in [seams.spawner, seams.for_consensus().spawner] {
+            assert!(spawner.spawn(async {}).await.unwrap_err().is_cancelled());
+        }
+    }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::runtime::{Builder, Runtime};
 
+use berth_shared::seam::spawn::Target;
 use berth_shared::seam::{Seams, Spawner};
 
 /// Time limit for remaining tasks after the node has stopped or failed to start.
@@ -28,8 +29,8 @@ impl Threads {
 
     /// `seams`, with their tasks on these threads.
     pub fn seams(&self, seams: Seams) -> Seams {
-        // Leaked, so that a spawner is `Copy`. A process does this once.
-        let on = |runtime: &Runtime| Spawner::On(Box::leak(Box::new(runtime.handle().clone())));
+        // These threads end with the process, so nobody releases the targets.
+        let on = |runtime: &Runtime| Spawner::On(Target::of(runtime));
         Seams { spawner: on(&self.requests), consensus: self.consensus.as_ref().map(on), ..seams }
     }
 

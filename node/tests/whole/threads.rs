@@ -9,6 +9,7 @@ use berth_node::disk::SimulatedDisk;
 use berth_node::raft::PROMISE_MIN;
 use berth_node::threads::Threads;
 use berth_shared::seam::network::MemoryNetwork;
+use berth_shared::seam::spawn::Target;
 use berth_shared::seam::{Seams, Spawner};
 use futures_util::future::join_all;
 
@@ -19,7 +20,7 @@ const SHARDS: u16 = 2;
 fn renews_leases(consensus_threads: usize, timeout: Duration) -> bool {
     // Its tasks run only within `block_on`.
     let requests = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let spawner = Spawner::On(Box::leak(Box::new(requests.handle().clone())));
+    let spawner = Spawner::On(Target::of(&requests));
     let threads = Threads::start(consensus_threads).unwrap();
     let seams = Seams { spawner, network: Arc::new(MemoryNetwork::default()), ..threads.seams(Seams::system()) };
     let seeds = ["a:7400", "b:7400", "c:7400"].map(str::to_owned);

@@ -2,10 +2,12 @@
 
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tokio::runtime::{Handle, RuntimeFlavor};
+use parking_lot::RwLock;
+use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -17,11 +19,15 @@ pub enum Spawner {
     /// Tasks on the tokio runtime, blocking work on its thread pool.
     Threads,
     /// Like `Threads`, for a process with several runtimes: tasks run on this one, whoever starts them.
-    On(&'static Handle),
+    On(&'static Target),
     /// Tasks on the tokio runtime, blocking work in the calling task. For deterministic simulations, which may also let the
     /// work take simulated time.
     Inline,
 }
+
+/// The runtime of a [`Spawner::On`]. The few bytes of this value are never freed, so that a spawner is `Copy`.
+#[derive(Debug)]
+pub struct Target(RwLock<Handle>);
 
 impl Spawner {
     /// Checking more input than this against a schema may take milliseconds.
@@ -40,7 +46,7 @@ impl Spawner {
     #[expect(clippy::disallowed_methods, reason = "this is the seam")]
     fn spawn_boxed<T: Send + 'static>(self, future: BoxFuture<'static, T>) -> JoinHandle<T> {
         match self {
-            Self::On(runtime) => runtime.spawn(future),
+            Self::On(target) => target.handle().spawn(future),
             Self::Threads | Self::Inline => tokio::spawn(future),
         }
     }
@@ -72,8 +78,9 @@ impl Spawner {
     /// Runs `future` in the calling task. Tasks that a library starts in it run where those of [`Self::spawn`] do.
     pub async fn scope<F: Future>(self, future: F) -> F::Output {
         let mut future = std::pin::pin!(future);
+        let runtime = if let Self::On(target) = self { Some(target.handle()) } else { None };
         std::future::poll_fn(|context| {
-            let _entered = if let Self::On(runtime) = self { Some(runtime.enter()) } else { None };
+            let _entered = runtime.as_ref().map(Handle::enter);
             future.as_mut().poll(context)
         })
         .await
@@ -150,6 +157,30 @@ impl Spawner {
     #[expect(clippy::disallowed_methods, reason = "this is the seam")]
     pub async fn timeout<F: Future>(self, duration: Duration, future: F) -> Option<F::Output> {
         tokio::time::timeout(duration, future).await.ok()
+    }
+}
+
+impl Target {
+    pub fn of(runtime: &Runtime) -> &'static Self {
+        Box::leak(Box::new(Self(RwLock::new(runtime.handle().clone()))))
+    }
+
+    /// Lets go of a runtime that has ended, because its file descriptors and memory live as long as its last handle. Tasks that
+    /// are spawned later are still cancelled at once.
+    pub fn release(&self) {
+        static ENDED: LazyLock<Handle> = LazyLock::new(|| {
+            let runtime = Builder::new_current_thread().build().expect("a runtime without I/O opens nothing");
+            let handle = runtime.handle().clone();
+            runtime.shutdown_background();
+            handle
+        });
+        let released = std::mem::replace(&mut *self.0.write(), ENDED.clone());
+        drop(released);
+    }
+
+    /// Returns a clone, because spawning may drop a future that spawns again, and so must not hold the lock.
+    fn handle(&self) -> Handle {
+        self.0.read().clone()
     }
 }
 
