@@ -14,19 +14,31 @@ const FOLDER: &str = "shared/manual/operate/";
 /// Prints the runbook of a finding.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Arguments {
-    /// A code from `berth status`, such as disk-full, or a page, such as lost-quorum. Without it, the names are listed.
+    /// A code from `berth status`, such as disk-full, or a page, such as lost-quorum or lost-quorum.md#messages. Without it, the names are listed.
     code: Option<String>,
 }
 
 pub(crate) fn run(Arguments { code }: &Arguments) -> anyhow::Result<()> {
     let Some(code) = code else { return output::line(&names().into_iter().collect::<Vec<_>>().join("\n")).map(drop) };
     let known = Code::ALL.iter().find(|known| known.as_str() == code);
-    let path = known.map_or_else(|| format!("{FOLDER}{code}.md"), |known| known.runbook().to_owned());
-    let text = berth_gateway::runbook(&path).ok_or_else(|| unknown(code))?;
+    let (page, section) = page_and_section(known.map_or(code.as_str(), |known| known.runbook()));
+    let whole = format!("{FOLDER}{page}.md");
+    berth_gateway::runbook(&whole).ok_or_else(|| unknown(page))?;
+
+    let path = if section.is_empty() { whole } else { format!("{whole}#{section}") };
+    let text = berth_gateway::runbook(&path)
+        .ok_or_else(|| anyhow!("the page {page}.md has no section {section:?}; leave that out to print all of it"))?;
 
     // The comments only direct the tests of the manual.
     let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with("<!--")).collect();
     output::line(&format!("{}\n\nFrom {path}", lines.join("\n").trim_end())).map(drop)
+}
+
+/// Splits a link such as `../operate/sizing.md#overload`. Other folders stay in the name, because their pages are not embedded.
+fn page_and_section(link: &str) -> (&str, &str) {
+    let (path, section) = link.split_once('#').unwrap_or((link, ""));
+    let file = path.rsplit_once("operate/").map_or(path, |(_, file)| file);
+    (file.strip_suffix(".md").unwrap_or(file), section)
 }
 
 /// The codes of all findings, and the pages that they lead to.

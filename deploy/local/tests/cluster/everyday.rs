@@ -133,6 +133,20 @@ async fn a_runbook_needs_no_cluster() {
 }
 
 #[tokio::test]
+async fn a_runbook_is_found_by_its_link() {
+    let section = printed(&["runbook", "node-gives-way"]).await;
+    for page in ["unreachable", "unreachable.md", "../operate/unreachable.md", "shared/manual/operate/unreachable.md"] {
+        assert_eq!(printed(&["runbook", &format!("{page}#a-node-gives-way")]).await, section, "{page}");
+    }
+    assert!(printed(&["runbook", "lost-quorum.md"]).await.starts_with("# A shard has lost its quorum"));
+
+    for (link, cause) in [("lost-quorum.md#none", "no section \"none\""), ("build/security.md", "no such page")] {
+        let (_, errors) = refused(&["runbook", link]).await;
+        assert!(errors.contains(cause), "{errors}");
+    }
+}
+
+#[tokio::test]
 async fn undelete_asks_for_a_gateway() {
     let (_, errors) = refused(&["undelete", "counter/a", "--url", &Local::shared().await.greeting.url]).await;
     assert!(errors.contains("the admin port of a gateway") && !errors.contains("7490"), "{errors}");
