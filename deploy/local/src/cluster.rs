@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 use crate::arguments::Arguments;
 use crate::listen::{self, Listen};
 use crate::nearby::{self, Addresses, Note};
-use crate::nodes::{Nodes, Number};
+use crate::nodes::{Folders, Nodes, Number};
 use crate::settings::Settings;
 use crate::starting;
 
@@ -95,6 +95,7 @@ impl Options {
 
     /// Keeps the commands in the project's folder from other clusters while this one starts. Fails if it already runs.
     pub(crate) fn announce(&self, data: &Path) -> anyhow::Result<()> {
+        wait_until_unlocked(data);
         if let Some(found) = nearby::read(data).filter(|found| found.is_serving) {
             bail!(
                 "this project's cluster already runs at {}, so the folder {} is in use by another process. Stop that cluster first",
@@ -117,6 +118,21 @@ impl Options {
             Host::Berth => eprintln!("berth: {text}"),
             Host::Embedded => tracing::warn!("{text}"),
         }
+    }
+}
+
+/// Waits for about two seconds at most. `kill -9` returns before its process has ended, and so before that has given up its locks.
+#[expect(clippy::disallowed_methods, reason = "no runtime has started yet")]
+fn wait_until_unlocked(data: &Path) {
+    const LOOKS_MAX: usize = 100;
+    const LOOK_PAUSE: Duration = Duration::from_millis(20);
+
+    let is_locked = || nearby::read(data).is_some_and(|found| found.is_serving) || Folders::of(data).are_in_use();
+    for _ in 0..LOOKS_MAX {
+        if !is_locked() {
+            return;
+        }
+        std::thread::sleep(LOOK_PAUSE);
     }
 }
 
@@ -420,6 +436,7 @@ fn unsettled(nodes: &Nodes) -> String {
 
 #[cfg(test)]
 mod tests {
+    use berth_node::disk::DirectoryDisk;
     use berth_node::entity::kinds::Reminder;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -428,6 +445,27 @@ mod tests {
     #[test]
     fn the_greeting_says_if_there_is_no_kind() {
         assert_eq!(names(&Registry::new(), true), "none yet");
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "a thread plays the process that ends")]
+    fn a_start_waits_for_an_ending_process() {
+        let project = tempfile::tempdir().unwrap();
+        let (data, node) = (project.path().join("data"), project.path().join("data/node-1"));
+        let options = Options::private(1, Registry::new(), Settings::default());
+        let start_beside = |lock: Box<dyn Send>| {
+            let ending = std::thread::spawn(move || {
+                std::thread::sleep(Duration::from_millis(200));
+                drop(lock);
+            });
+            options.announce(&data).unwrap();
+            DirectoryDisk::open(&node).unwrap();
+            ending.join().unwrap();
+        };
+
+        start_beside(Box::new(DirectoryDisk::open(&node).unwrap()));
+        let addresses = Addresses { url: "http://127.0.0.1:1".into(), admin_url: "http://127.0.0.1:2".into() };
+        start_beside(Box::new(Note::write(&data, &addresses).unwrap()));
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use anyhow::{Context, ensure};
+use berth_node::disk::DirectoryDisk;
 use berth_shared::process::private;
 
 use super::Number;
@@ -32,6 +33,11 @@ impl Folders {
         let highest = Number::all().rev().find(|number| self.folder(*number).exists());
         let is_kept = |number: &Number| self.folder(*number).exists() || !self.drained(*number).exists();
         Number::all().filter(|number| Some(*number) <= highest).filter(is_kept).collect()
+    }
+
+    /// True if a process has locked the folder of a node.
+    pub(crate) fn are_in_use(&self) -> bool {
+        self.nodes().into_iter().any(|number| DirectoryDisk::is_in_use(&self.folder(number)))
     }
 
     pub(super) fn folder(&self, number: Number) -> PathBuf {

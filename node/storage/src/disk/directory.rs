@@ -60,6 +60,16 @@ impl DirectoryDisk {
         Ok(disk)
     }
 
+    /// True if [`Self::open`] would now find the directory in use. It changes no file.
+    pub fn is_in_use(path: &Path) -> bool {
+        #[expect(clippy::disallowed_methods, reason = "this is the seam")]
+        let Ok(lock) = File::open(path.join(LOCK_NAME)) else { return false };
+        let is_held = matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock));
+        // A child process that is just starting may have a copy of the descriptor.
+        drop(lock.unlock());
+        is_held
+    }
+
     pub fn path(&self) -> &Path {
         &self.path
     }
