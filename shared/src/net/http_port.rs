@@ -12,6 +12,7 @@ mod leaving;
 mod lobby;
 pub mod origin;
 mod resets;
+mod resting;
 mod stalled;
 
 use std::convert::Infallible;
@@ -24,7 +25,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http::header::CONNECTION;
 use http::request::Parts;
-use http::{HeaderValue, Request, Response, StatusCode, Version};
+use http::{Extensions, HeaderValue, Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::upgrade::OnUpgrade;
@@ -124,6 +125,7 @@ pub struct Connection {
     is_ambiguous: IsAmbiguous,
     /// Weak, because a successor may keep its connection.
     successor: Weak<Successor>,
+    activity: Arc<Activity>,
 }
 
 /// The work that goes on with a connection after HTTP has ended.
@@ -151,6 +153,14 @@ pub fn take_over(parts: &Parts, serve: Box<dyn FnOnce(Stream) -> BoxFuture<'stat
         serve(Box::new(TokioIo::new(upgraded))).await;
     }));
     true
+}
+
+/// Tells the port that the request with these extensions is refused for lack of processor time. An HTTP/2 connection may then rest
+/// for a moment, so that further refusals cost less.
+pub fn let_connection_rest(extensions: &Extensions) {
+    if let Some(connection) = extensions.get::<Connection>() {
+        connection.activity.wish_to_rest();
+    }
 }
 
 impl Connection {
@@ -349,7 +359,8 @@ where
         let service = service_fn({
             let (closing, is_encrypted) = (closing.clone(), self.config.tls.is_some());
             let (is_ambiguous, successor) = (is_ambiguous.clone(), Arc::downgrade(&successor));
-            let connection = Connection { closing, is_encrypted, from, is_ambiguous, successor };
+            let connection =
+                Connection { closing, is_encrypted, from, is_ambiguous, successor, activity: activity.clone() };
             let (answer, activity, phases) = (self.answer.clone(), activity.clone(), self.phases.clone());
             move |mut request: Request<Incoming>| {
                 let (version, phases) = (request.version(), phases.clone());

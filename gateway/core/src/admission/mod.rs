@@ -5,7 +5,7 @@
 //!
 //! | | control | test |
 //! | --- | --- | --- |
-//! | 1 | The [`run_queue`], while the gateway lacks processor time. gRPC and sockets ask before decoding, refused sockets are read slowly, and new connections wait unread. | `busy_threads_get_requests_only_as_others_end` |
+//! | 1 | The [`run_queue`], while the gateway lacks processor time. gRPC and sockets ask before decoding, refused sockets and HTTP/2 connections are read slowly, and new connections wait unread. | `busy_threads_get_requests_only_as_others_end` |
 //! | 2 | An operator's limits for [`callers`] and their [`rate`]. | `each_credential_has_a_quota_of_its_own_and_refusals_spend_it` |
 //! | 3 | Bounds on memory: requests in all, per family and per [node](nodes), batches, buffered pages, and the bytes of a class. | `a_hot_entity_is_429_while_others_are_served`, `batches_leave_half_of_the_permits_to_others`, `a_node_whose_disk_stalls_costs_the_shards_of_others_nothing`, `buffered_pages_are_bounded_over_all_kinds`, `a_class_leaves_room_in_the_connections_queue` |
 //! | 4 | Gates: those of its batch, of its [family](families) if it is a command, and of its [`class`], which slow classes [share](gates). | `an_admitted_batch_is_finished`, `a_family_gets_the_share_that_it_finishes_quickly`, `an_overload_costs_only_its_excess_however_it_is_spread` |

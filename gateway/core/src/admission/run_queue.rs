@@ -192,6 +192,13 @@ impl RunQueue {
         self.0.state.lock().limit = LIMIT_MIN;
     }
 
+    /// Makes every request wait for a turn that never comes.
+    #[cfg(test)]
+    pub(crate) fn pretend_standstill(&self) {
+        self.0.is_active.store(true, Ordering::Relaxed);
+        self.0.state.lock().limit = 0;
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.0.state.lock().len()
     }

@@ -213,7 +213,7 @@ impl<N: Nodes> Api<N> {
         let excess = if has_own_connection && is_cheap { Excess::Held } else { Excess::Refused };
         self.operations
             .entrance
-            .wait_for_processor(&parts.method, parts.uri.path(), Preferences::of(&parts.headers).deadline(), excess)
+            .wait_for_processor(parts, Preferences::of(&parts.headers).deadline(), excess)
             .await
             .map(Some)
     }

@@ -14,6 +14,7 @@ mod past;
 mod queries;
 mod reading;
 mod refusing;
+mod resting;
 mod retrying;
 mod sequences;
 mod watches;

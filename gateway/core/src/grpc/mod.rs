@@ -23,6 +23,7 @@ mod workflows;
 use std::sync::{Arc, OnceLock};
 
 use berth_shared::auth::{self, Principal};
+use berth_shared::net::http_port;
 use berth_shared::seam::BootInstant;
 use berth_shared::telemetry::{CommandSpan, RequestSpan, Role, TraceContext, Traceparent};
 use bytes::Bytes;
@@ -124,6 +125,7 @@ impl<N: Nodes> Grpc<N> {
         let (seams, path) = (&self.operations.seams, request.uri().path());
         let problem = self.operations.entrance.check_processor(request.method().as_str(), path).err()?;
         self.count(Method::of(path), Code::ResourceExhausted, seams.clock.now());
+        http_port::let_connection_rest(request.extensions());
 
         let headers = self.saturated.get_or_init(|| {
             let status = status::of(problem, None, Traceparent::start(&*seams.random));
@@ -155,12 +157,7 @@ impl<N: Nodes> Grpc<N> {
                 true => Some(
                     self.operations
                         .entrance
-                        .wait_for_processor(
-                            &parts.method,
-                            parts.uri.path(),
-                            call::time_of(&parts.headers) / 2,
-                            Excess::Refused,
-                        )
+                        .wait_for_processor(&parts, call::time_of(&parts.headers) / 2, Excess::Refused)
                         .await?,
                 ),
                 false => None,

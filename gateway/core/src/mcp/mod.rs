@@ -167,12 +167,7 @@ impl Mcp {
     ) -> Result<Step, Refused> {
         let operations = &self.operations;
         if operations.entrance.is_saturated(now) && parts.method != Method::OPTIONS {
-            *turn = Some(
-                operations
-                    .entrance
-                    .wait_for_processor(&parts.method, parts.uri.path(), DEADLINE_DEFAULT, Excess::Refused)
-                    .await?,
-            );
+            *turn = Some(operations.entrance.wait_for_processor(parts, DEADLINE_DEFAULT, Excess::Refused).await?);
         }
         let caller = match (self.check_request(parts), &parts.method) {
             (Ok(Address::Metadata), _) => return Ok(Step::Answered(self.metadata(parts)?)),

@@ -6,10 +6,13 @@ use std::time::Duration;
 use berth_shared::auth::Principal;
 use berth_shared::entity_permits::EntityPermit;
 use berth_shared::key::EntityKey;
+use berth_shared::net::http_port;
 use berth_shared::problem::Code;
 use berth_shared::seam::{BootInstant, Seams};
+use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
 use http::Method;
+use http::request::Parts;
 use tokio::sync::SemaphorePermit;
 
 use super::problem::Problem;
@@ -96,6 +99,17 @@ impl<N: Nodes> Entrance<N> {
 
     /// Refuses a request whose turn does not come within `patience`. The future is boxed, because few requests need it.
     pub(crate) fn wait_for_processor<'a>(
+        &'a self,
+        parts: &'a Parts,
+        patience: Duration,
+        excess: Excess,
+    ) -> BoxFuture<'a, Result<Turn, Problem>> {
+        let turn = self.wait_for_turn(&parts.method, parts.uri.path(), patience, excess);
+        Box::pin(turn.inspect_err(|_| http_port::let_connection_rest(&parts.extensions)))
+    }
+
+    /// Like [`Self::wait_for_processor`], for work that is no HTTP request.
+    pub(crate) fn wait_for_turn<'a>(
         &'a self,
         method: &'a Method,
         path: &'a str,

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -25,9 +26,10 @@ const HTTP2_PREFACE_START: &[u8] = b"PRI ";
 /// Requests in progress on one connection.
 #[derive(Debug)]
 pub(super) struct Activity {
-    clock: Arc<dyn Clock>,
-    spawner: Spawner,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) spawner: Spawner,
     state: Mutex<State>,
+    wishes_to_rest: AtomicBool,
     pub(super) resets: Resets,
 }
 
@@ -98,7 +100,8 @@ impl Activity {
             starting: None,
         };
         let (clock, spawner) = (seams.clock.clone(), seams.spawner);
-        Arc::new(Self { clock, spawner, state: Mutex::new(state), resets: Resets::default() })
+        let (wishes_to_rest, resets) = Default::default();
+        Arc::new(Self { clock, spawner, state: Mutex::new(state), wishes_to_rest, resets })
     }
 
     pub(super) fn hold_until_first_end(&self, starting: Starting) {
@@ -135,7 +138,21 @@ impl Activity {
 
     /// True if there has been any request.
     pub(super) fn has_begun(&self) -> bool {
-        self.state.lock().begun > 0
+        self.begun() > 0
+    }
+
+    /// The number of requests so far.
+    pub(super) fn begun(&self) -> u64 {
+        self.state.lock().begun
+    }
+
+    /// It has no effect on HTTP/1.1, where no two requests could share a system call.
+    pub(super) fn wish_to_rest(&self) {
+        self.wishes_to_rest.store(self.is_http2(), Ordering::Relaxed);
+    }
+
+    pub(super) fn take_wish_to_rest(&self) -> bool {
+        self.wishes_to_rest.load(Ordering::Relaxed) && self.wishes_to_rest.swap(false, Ordering::Relaxed)
     }
 
     /// Returns once one of the time limits has passed.

@@ -12,6 +12,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::activity::{Activity, Over, Timeouts};
 use super::resets::Verdict;
+use super::resting::Resting;
 use crate::net::seldom::Seldom;
 use crate::seam::Spawner;
 
@@ -82,7 +83,9 @@ async fn drive(
     activity: &Activity,
     limit: Verdict,
 ) -> Option<Verdict> {
+    let mut resting = Resting::new(activity);
     poll_fn(|context| {
+        std::task::ready!(resting.poll(context));
         let verdict = activity.resets.begin_turn();
         if verdict >= limit {
             return Poll::Ready(Some(verdict));

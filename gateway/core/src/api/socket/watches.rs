@@ -206,7 +206,7 @@ fn states<N: Nodes>(
         let turn = match operations.entrance.is_saturated(operations.seams.clock.now()) {
             true => operations
                 .entrance
-                .wait_for_processor(&Method::GET, super::PATH, DEADLINE_DEFAULT, Excess::Refused)
+                .wait_for_turn(&Method::GET, super::PATH, DEADLINE_DEFAULT, Excess::Refused)
                 .await
                 .map(Some),
             false => Ok(None),
