@@ -177,6 +177,34 @@ async fn http_2_gets_a_goaway_and_finishes_its_requests() {
     assert!(latecomer.is_closed());
 }
 
+/// TCP answers bytes for a closed socket with a reset, and then discards the responses that it has not delivered yet.
+#[tokio::test(start_paused = true)]
+async fn http_2_may_send_frames_while_it_reads_its_last_responses() {
+    const PREFACE_AND_SETTINGS: &str = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    const PING: [u8; 9] = [0, 0, 8, 6, 0, 0, 0, 0, 0];
+    const PONG: [u8; 9] = [0, 0, 8, 6, 1, 0, 0, 0, 0];
+    const WINDOW_UPDATE: [u8; 13] = [0, 0, 4, 8, 0, 0, 0, 0, 0, 0, 0, 1, 0];
+
+    let mut world = World::start(Config::default()).await;
+    let mut stream = world.send(PREFACE_AND_SETTINGS).await;
+    world.pass(MOMENT).await;
+    let stopping = world.terminate().await;
+
+    let mut frames = Vec::new();
+    while !frames.ends_with(&PING) {
+        frames.push(stream.read_u8().await.unwrap());
+    }
+    let payload = stream.read_u64().await.unwrap();
+    stream.write_all(&[&PONG[..], &payload.to_be_bytes()].concat()).await.unwrap();
+    stream.read_to_end(&mut frames).await.unwrap();
+
+    for _ in 0..4 {
+        world.pass(SECOND).await;
+        stream.write_all(&WINDOW_UPDATE).await.expect("the gateway still reads");
+    }
+    assert_eq!(stopping.await.unwrap().as_secs(), 5, "a client that never closes holds nothing up");
+}
+
 #[tokio::test(start_paused = true)]
 async fn streams_end_at_once_and_latecomers_soon() {
     let mut world = World::start(Config::default()).await;

@@ -9,6 +9,7 @@ mod framing;
 mod handle;
 pub mod host;
 mod leaving;
+mod lingering;
 mod lobby;
 pub mod origin;
 mod resets;

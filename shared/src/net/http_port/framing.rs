@@ -14,6 +14,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::activity::Activity;
+use super::lingering::Lingering;
 use crate::seam::network::Stream;
 
 const LENGTH: &[u8] = b"content-length:";
@@ -76,11 +77,13 @@ pub(super) struct Watched {
     lines: Lines,
     is_ambiguous: IsAmbiguous,
     activity: Arc<Activity>,
+    /// Set while the client of HTTP/2 has yet to follow our shutdown.
+    lingering: Option<Lingering>,
 }
 
 impl Watched {
     pub(super) fn new(stream: Stream, is_ambiguous: IsAmbiguous, activity: Arc<Activity>) -> Self {
-        Self { stream, lines: Lines::default(), is_ambiguous, activity }
+        Self { stream, lines: Lines::default(), is_ambiguous, activity, lingering: None }
     }
 }
 
@@ -128,7 +131,17 @@ impl AsyncWrite for Watched {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+        let Self { stream, activity, lingering, .. } = &mut *self;
+        if lingering.is_none() {
+            std::task::ready!(Pin::new(&mut *stream).poll_shutdown(context))?;
+            *lingering = activity.is_http2().then(|| Lingering::new(activity.spawner));
+        }
+
+        if let Some(lingering) = lingering {
+            std::task::ready!(lingering.poll(stream, context));
+        }
+        *lingering = None;
+        Poll::Ready(Ok(()))
     }
 }
 
