@@ -14,6 +14,9 @@ export function setTime(now) {
   return before;
 }
 
+/** The machine's clock. It only serves to expose a function that depends on the time, and never reaches a result. */
+export const presentTime = Date.now;
+
 /** Deployments of release 0.2.0 have no clock then. */
 let isLoading = native.isStrict;
 
@@ -74,8 +77,8 @@ export function throwRefusal() {
 
 /**
  * Runs a function other than `decide` with a fixed clock and fixed random numbers, so that a replay or another node gets the same
- * result. If it reads one of them, it runs again with another, and must give the same text. `time` is that of its command, if there
- * is one, and development tries it too. `work` gets `input`, which saves a frequent caller from making a closure.
+ * result. If it reads one of them, it runs again with another, and must give the same text. Development also tries `time`, which
+ * is that of its command, or the present. `work` gets `input`, which saves a frequent caller from making a closure.
  * @type {<Result>(time: number | null, work: Work<Result>, input?: unknown, textOf?: TextOf<Result>) => Result}
  */
 export function timeless(time, work, input, textOf) {

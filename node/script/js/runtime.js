@@ -12,6 +12,7 @@ import { beginAsking, endAsking, query, read, run, tryRun } from "berth/family";
 import {
   endLoading,
   hasRefused,
+  presentTime,
   pretend,
   random,
   randomId,
@@ -295,13 +296,15 @@ const due = (kind, state) => write(kind.due(copyOf(state)) ?? null, "the timer",
 
 const expiresAt = (kind, state) => write(kind.expiresAt(copyOf(state)) ?? null, "the expiry", kind.expiresAt);
 
+const deletable = (kind, state) => write(kind.deletable(copyOf(state)), "the result of deletable", kind.deletable);
+
 const refine = (kind, state, now) => wellFormed(stringify(pretend(now, () => brokenRefinements(kind, state))));
 
 /** In the order of `Function`. */
 const FUNCTIONS = [
   decide,
   due,
-  (kind, state) => write(kind.deletable(copyOf(state)), "the result of deletable", kind.deletable),
+  deletable,
   (kind, state, from) => write(kind.migrate(copyOf(state), from), "the migrated state", kind.migrate),
   (kind, state, [type, data]) => evolve(kind, state, type, data)[0],
   refine,
@@ -326,7 +329,9 @@ function invoke(name, number, state, input) {
 
 function invokeOther(work, kind, state, input) {
   const call = () => work(kind, stateOf(state), parse(input));
-  return work === refine ? call() : timeless(null, call);
+  if (work === refine) return call();
+  // The other functions also run when an entity loads, which must not fail on some days.
+  return timeless(work === deletable ? presentTime() : null, call);
 }
 
 function finishLoading() {

@@ -105,6 +105,20 @@ fn a_comparison_with_today_fails_in_development() {
 }
 
 #[test]
+fn a_guard_that_compares_with_today_fails_in_development() {
+    let ask = |guard: &str| {
+        let host = crate::host(Options { is_development: true, ..PATIENT });
+        let kinds = load(&host, modules(&kind_with("() => set(1)", &format!("deletable: () => {guard}")))).unwrap();
+        let kind = kinds.get("a").unwrap();
+        kind.deletable(&kind.initial()).map_err(|error| error.to_string())
+    };
+    // These years include the present, but none of the fixed times.
+    let error = ask("Date.now() < Date.UTC(2026, 0) || Date.now() > Date.UTC(2190, 0)").unwrap_err();
+    assert!(error.contains("depends on the clock"), "{error}");
+    assert_eq!(ask("Date.now() > 0"), Ok(true));
+}
+
+#[test]
 fn a_caught_refusal_fails_and_leaves_nothing() {
     let source = kind_with("(_, { n }) => (n ? set(n) : { reply: calls })", STORING);
     let mut session = session(Options { workers: 1, ..PATIENT }, &source);
