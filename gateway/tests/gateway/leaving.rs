@@ -199,10 +199,10 @@ async fn http_2_may_send_frames_while_it_reads_its_last_responses() {
     stream.read_to_end(&mut frames).await.unwrap();
 
     for _ in 0..4 {
-        world.pass(SECOND).await;
+        world.pass(3 * SECOND).await;
         stream.write_all(&WINDOW_UPDATE).await.expect("the gateway still reads");
     }
-    assert_eq!(stopping.await.unwrap().as_secs(), 5, "a client that never closes holds nothing up");
+    assert_eq!(stopping.await.unwrap().as_secs(), 4 * 3 + 5, "a silent client is given up");
 }
 
 #[tokio::test(start_paused = true)]
