@@ -134,7 +134,9 @@ async fn until_empty(mut stage: watch::Receiver<Stage>, has_data: bool, deadline
             while stage.changed().await.is_ok() {}
             return;
         }
-        let left = left(&standing);
+        // A half whose split the node has missed opens only once its parent is deleted. That may never happen to a dormant parent.
+        let missed = if is_late { 0 } else { standing.groups.halves().missed().len() };
+        let left = left(&standing) + missed;
         if left == 0 {
             tracing::info!(node = %standing.links.node, "node drained");
             return;

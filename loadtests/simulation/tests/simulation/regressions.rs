@@ -2,8 +2,10 @@
 
 use std::ops::Range;
 
-use berth_simulation::plan::directed::{MACHINE, after, cuts, millis};
-use berth_simulation::plan::{Action, Cut, FOLLOWERS, How, OWNER, Plan, Stop};
+use berth_shared::ids::ShardId;
+use berth_shared::seam::simulation::SplitStep;
+use berth_simulation::plan::directed::{MACHINE, after, cuts, lose, millis};
+use berth_simulation::plan::{Action, Cut, FOLLOWERS, How, OWNER, Plan, Stop, Traffic, Trigger};
 use berth_simulation::planted::directed_plans;
 use berth_simulation::simulate_plan;
 use berth_simulation::situation::Situation;
@@ -49,6 +51,31 @@ fn a_starting_node_is_drained() {
         plan.at(600, Action::Leave { host: "node-2".to_owned() });
         plan
     });
+}
+
+/// Its blank half opens only after the parent is deleted, when the node seems to host nothing.
+#[test]
+fn a_node_that_has_missed_a_split_is_drained() {
+    let mut plan = Plan::calm(2, 9000);
+    let leaving = FOLLOWERS[1];
+    // A node with endpoints lives on for a moment after its drain.
+    plan.call_pause = Some(millis(500));
+    plan.ending.timeout = millis(30_000);
+    plan.at(300, Action::AssignRoles);
+    plan.on(300, Trigger::step(SplitStep::Propose), [after(0, lose(leaving, Traffic::Raft(ShardId(0)), 9000))]);
+    plan.on(
+        300,
+        Trigger::elected(ShardId(1)),
+        [
+            after(300, Action::SlowDisk { host: leaving.to_owned(), pause_max: millis(800) }),
+            after(300, Action::Leave { host: leaving.to_owned() }),
+        ],
+    );
+    plan.split(600, 2);
+
+    let report = simulate_plan(plan, false).unwrap();
+    assert_eq!(report.violations, []);
+    assert!(report.faults.contains_key("blank replicas for missed splits"), "{:?}", report.faults);
 }
 
 /// The owner is killed while it replaces a leaving voter, which wins the election and cannot complete the change itself.
