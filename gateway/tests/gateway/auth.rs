@@ -140,6 +140,8 @@ async fn a_tenant_reaches_its_own_entities_alone() {
         ("GET", ALICE, 200),
         ("GET", "/v1/entities/counter/alice/events", 200),
         ("POST", ADD, 200),
+        ("GET", "/v1/entities/counter/alice2", 403),
+        ("POST", "/v1/entities/counter/alice-b/add", 403),
         ("GET", "/v1/entities/counter/bob", 403),
         ("GET", "/v1/entities/counter/bob/events", 403),
         ("POST", "/v1/entities/counter/bob/add", 403),

@@ -148,7 +148,7 @@ async fn a_known_version_is_not_sent_again_unless_a_recovery_changes_it() {
 #[tokio::test(start_paused = true)]
 async fn each_entity_is_refused_on_its_own() {
     let seams = Seams::simulated(1);
-    let keys = vec![auth::ApiKey { roles: vec!["read:*:a".to_owned()], ..key("tenant", READER, "") }];
+    let keys = vec![auth::ApiKey { roles: vec!["read:*:a*".to_owned()], ..key("tenant", READER, "") }];
     let config = Config { auth: auth::Config { keys, ..auth::Config::default() }, ..Config::default() };
     let (entities, _node, _gateway) = start(&seams, config).await;
     entities.set("bob", 1, Some("\"secret\""));

@@ -1,4 +1,4 @@
-//! Permissions of a credential: roles, optionally limited to some kinds and to ids with a given prefix. Pure.
+//! Permissions of a credential: roles, optionally limited to some kinds, and to single ids or ids with a prefix. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,22 +65,24 @@ struct Scope {
 struct Ids {
     all: bool,
     prefixes: BTreeSet<Box<str>>,
-    /// Single ids. Listings, queries and the feed select by prefix, and so leave these out.
+    /// Single ids. Listings, queries and the feed select by prefix, and so cannot serve these.
     exact: BTreeSet<Box<str>>,
+    /// Single ids that end with the caller's name. Every user may have one, so selections leave them out and are not refused.
+    personal: BTreeSet<Box<str>>,
 }
 
-/// Stands for all kinds in an entry with an id prefix.
+/// Stands for all kinds in an entry with ids.
 const ANY_KIND: &str = "*";
-/// Stands for the name of the credential's owner in a prefix.
+/// Stands for the name of the credential's owner in an id or a prefix.
 const NAME: &str = "{name}";
 
 /// An entry that is not a role.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} is not a role. The roles are use, read, write, erase, audit, replicate and admin. All but admin can be limited to a kind \
-     (read:KIND), and the first five to an id prefix (read:KIND:PREFIX). {{name}} in a prefix stands for the credential's name. At the end, as in \
-     write:user:{{name}}, it means exactly that id. Elsewhere it must be followed by a character that the name does not contain, \
-     as in write:cart:{{name}}/"
+     (read:KIND), and the first five to one id (read:KIND:ID), or to a prefix that ends with punctuation or * (read:KIND:acme/, \
+     read:KIND:eu*). {{name}} stands for the credential's name. At the end, as in write:user:{{name}}, it means exactly that id. \
+     Elsewhere it must be followed by a character that the name does not contain, as in write:cart:{{name}}/"
 )]
 pub struct Error(String);
 
@@ -90,9 +92,9 @@ impl Grants {
         Self { admin: true, ..Self::default() }
     }
 
-    /// The permission to read `entity`, and ids that begin like its own. Whoever grants this has checked which one is read.
+    /// The permission to read `entity` alone.
     pub(super) fn read_one(entity: &EntityKey, bound_version: Option<Version>) -> Self {
-        let ids = Ids { prefixes: BTreeSet::from([entity.id().into()]), ..Ids::default() };
+        let ids = Ids { exact: BTreeSet::from([entity.id().into()]), ..Ids::default() };
         let read = Scope { all: false, kinds: BTreeMap::from([(entity.kind().into(), ids)]) };
         Self { read, bound_version, ..Self::default() }
     }
@@ -172,11 +174,7 @@ impl Grants {
             return vec![prefix.to_owned()];
         }
         let allowed = scopes.iter().flat_map(|scope| scope.of(kind)).flat_map(|ids| &ids.prefixes);
-        let narrowed = allowed.filter_map(|allowed| match &**allowed {
-            allowed if prefix.starts_with(allowed) => Some(prefix),
-            allowed if allowed.starts_with(prefix) => Some(allowed),
-            _ => None,
-        });
+        let narrowed = allowed.filter_map(|allowed| narrower(allowed, prefix));
         let mut readable: Vec<String> = Vec::new();
         // In sorted order, a prefix comes right before the strings that it covers.
         for prefix in narrowed.collect::<BTreeSet<_>>() {
@@ -193,6 +191,21 @@ impl Grants {
         let named =
             named.filter(|kind| &***kind != ANY_KIND).map(|kind| (kind.to_string(), self.readable(kind, prefix)));
         (named.collect(), self.readable(ANY_KIND, prefix))
+    }
+
+    /// An id that `role` names alone, and that a selection of `kind`, or of all kinds, by `prefix` would leave out. The selection
+    /// must be refused then, because its reader could not tell that something is missing. That includes selections of longer
+    /// ids, in case the id was meant as a prefix.
+    pub fn omitted_id(&self, role: Role, kind: Option<&str>, prefix: &str) -> Option<&str> {
+        let scopes = if role == Role::Use { vec![&self.using] } else { vec![&self.read, &self.write, &self.audit] };
+        let named = scopes.iter().copied().flat_map(|scope| scope.kinds.keys()).map(|kind| &**kind);
+        let kinds: BTreeSet<&str> = kind.map_or_else(|| named.collect(), |kind| BTreeSet::from([kind]));
+
+        kinds.into_iter().find_map(|kind| {
+            let is_omitted = |id: &&str| narrower(id, prefix).is_some_and(|it| self.covered(&scopes, kind, it) != [it]);
+            let ids = scopes.iter().copied().flat_map(|scope| scope.of(kind)).flat_map(|ids| &ids.exact);
+            ids.map(|id| &**id).find(is_omitted)
+        })
     }
 
     fn add(&mut self, entry: &str, name: &str) -> bool {
@@ -226,30 +239,58 @@ impl Grants {
             scope.kinds.entry(kind.into()).or_default().all = true;
             return true;
         };
-        // A delimiter must follow the name, and the name must not contain it. Otherwise `eve` could reach ids of `evelyn` or `eve/2`.
-        let ends = |rest: &str| rest.chars().next().is_some_and(|end| !name.contains(end));
-        // A final name needs no delimiter, because the entry then covers that id alone.
-        let (start, is_exact) = prefix.strip_suffix(NAME).map_or((prefix, false), |start| (start, true));
-        let is_whole = !prefix.contains(NAME) || (!name.is_empty() && start.split(NAME).skip(1).all(ends));
-        let prefix = prefix.replace(NAME, name);
-        let is_prefix = is_whole && !prefix.is_empty() && check_prefix(&prefix).is_ok();
-        if is_prefix {
-            let ids = scope.kinds.entry(kind.into()).or_default();
-            let set = if is_exact { &mut ids.exact } else { &mut ids.prefixes };
-            set.insert(prefix.into());
-        }
-        is_prefix
+        let Some((text, extent)) = parse_ids(prefix, name) else { return false };
+        let ids = scope.kinds.entry(kind.into()).or_default();
+        let set = match extent {
+            Extent::Prefix => &mut ids.prefixes,
+            Extent::Exact => &mut ids.exact,
+            Extent::Personal => &mut ids.personal,
+        };
+        set.insert(text.into());
+        true
     }
 }
 
-/// Warns of configured roles whose prefix looks like a pattern. They are valid, because an id may have any character.
+/// How far the last part of a role reaches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Extent {
+    Prefix,
+    Exact,
+    Personal,
+}
+
+/// Reads the last part of a role. Its extent follows from the role as it is written, so no name can make an id a prefix.
+fn parse_ids(written: &str, name: &str) -> Option<(String, Extent)> {
+    let (pattern, extent) = match written.strip_suffix('*') {
+        Some(start) => (start, Extent::Prefix),
+        None if written.ends_with(NAME) => (written, Extent::Personal),
+        None if written.ends_with(|last: char| last.is_ascii_punctuation()) => (written, Extent::Prefix),
+        None => (written, Extent::Exact),
+    };
+
+    // A delimiter must follow the name, and the name must not contain it. Otherwise `eve` could reach ids of `evelyn` or `eve/2`.
+    let ends = |rest: &str| rest.chars().next().is_some_and(|end| !name.contains(end));
+    // The final name of a single id needs no delimiter.
+    let start = pattern.strip_suffix(NAME).filter(|_| extent == Extent::Personal).unwrap_or(pattern);
+    let is_whole = !pattern.contains(NAME) || (!name.is_empty() && start.split(NAME).skip(1).all(ends));
+
+    let text = pattern.replace(NAME, name);
+    (is_whole && !text.is_empty() && check_prefix(&text).is_ok()).then_some((text, extent))
+}
+
+/// The prefix of the ids that have both prefixes, if there are any.
+fn narrower<'a>(one: &'a str, other: &'a str) -> Option<&'a str> {
+    if other.starts_with(one) { Some(other) } else { one.starts_with(other).then_some(one) }
+}
+
+/// Warns of configured roles whose ids look like a pattern. They are valid, because an id may have any character.
 pub(super) fn warn_of_patterns(roles: &[String]) {
     for role in roles {
-        let prefix = role.splitn(3, ':').nth(2).unwrap_or_default();
-        if prefix.replace(NAME, "").contains(['*', '{']) {
+        let ids = role.splitn(3, ':').nth(2).unwrap_or_default();
+        if ids.strip_suffix('*').unwrap_or(ids).replace(NAME, "").contains(['*', '{']) {
             tracing::warn!(
-                "the role {role:?} covers only ids that begin with exactly these characters; * is not a wildcard in a prefix, \
-                 and {NAME} is the only placeholder"
+                "the role {role:?} covers only ids with exactly these characters; * is a wildcard only at the end, and {NAME} is \
+                 the only placeholder"
             );
         }
     }
@@ -267,14 +308,17 @@ impl Scope {
     }
 
     /// Entries for `kind`, and those for all kinds.
-    fn of(&self, kind: &str) -> impl Iterator<Item = &Ids> {
+    fn of<'a>(&'a self, kind: &str) -> impl Iterator<Item = &'a Ids> + use<'a> {
         self.kinds.get(kind).into_iter().chain(self.kinds.get(ANY_KIND))
     }
 }
 
 impl Ids {
     fn contain(&self, id: &str) -> bool {
-        self.all || self.exact.contains(id) || self.prefixes.iter().any(|prefix| id.starts_with(&**prefix))
+        self.all
+            || self.exact.contains(id)
+            || self.personal.contains(id)
+            || self.prefixes.iter().any(|prefix| id.starts_with(&**prefix))
     }
 }
 
@@ -350,7 +394,7 @@ mod tests {
 
     #[test]
     fn a_role_may_be_for_the_ids_of_one_tenant() {
-        let grants = grants(&["write:cart:{name}/", "read:*:shared-", "read:account:a:b"]);
+        let grants = grants(&["write:cart:{name}/", "read:*:shared-", "read:account:a:b*"]);
         let may = |role, kind, id| grants.allow(role, Target::Entity(&EntityKey::new(kind, id).unwrap()));
         assert!(
             may(Role::Write, "cart", "eve/1") && may(Role::Read, "cart", "eve/") && may(Role::Read, "cart", "shared-1")
@@ -365,7 +409,7 @@ mod tests {
         assert_eq!(grants.readable("cart", "eve/2"), ["eve/2"]);
         assert_eq!(grants.readable("cart", "sh"), ["shared-"]);
         assert!(grants.readable("cart", "x").is_empty());
-        let nested = Grants::parse(["read:cart:a", "read:cart:ab", "write:cart:b"], "").unwrap();
+        let nested = Grants::parse(["read:cart:a*", "read:cart:ab*", "write:cart:b*"], "").unwrap();
         assert_eq!(nested.readable("cart", ""), ["a", "b"]);
         assert_eq!(Grants::parse(["read:cart:a", "write:cart"], "").unwrap().readable("cart", "x"), ["x"]);
     }
@@ -388,6 +432,54 @@ mod tests {
     }
 
     #[test]
+    fn only_punctuation_or_a_star_makes_a_prefix() {
+        let ids = ["acme", "acme2", "acme-dental", "acme/1"];
+        for (written, name, expected) in [
+            ("acme", "eve", &["acme"][..]),
+            ("acme-", "eve", &["acme-dental"]),
+            ("acme/", "eve", &["acme/1"]),
+            ("acme/*", "eve", &["acme/1"]),
+            ("acme*", "eve", &ids),
+            ("{name}e", "acm", &["acme"]),
+            ("{name}", "acme-", &[]),
+            ("{name}", "acme*", &[]),
+        ] {
+            for (role_name, role) in [
+                ("read", Role::Read),
+                ("audit", Role::Audit),
+                ("write", Role::Write),
+                ("erase", Role::Erase),
+                ("use", Role::Use),
+            ] {
+                let grants = Grants::parse([&*format!("{role_name}:org:{written}")], name).unwrap();
+                let allows = |id: &&str| grants.allow(role, Target::Entity(&EntityKey::new("org", id).unwrap()));
+                assert_eq!(ids.into_iter().filter(allows).collect::<Vec<_>>(), expected, "{role_name}:org:{written}");
+            }
+        }
+    }
+
+    #[test]
+    fn selections_omit_no_single_id_silently() {
+        for (entries, kind, prefix, expected) in [
+            (&["read:org:acme"][..], Some("org"), "", Some("acme")),
+            (&["read:org:acme"], Some("org"), "acme/", Some("acme")),
+            (&["read:org:acme"], None, "ac", Some("acme")),
+            (&["read:*:acme", "read:product"], None, "", Some("acme")),
+            (&["read:*:acme"], Some("org"), "", Some("acme")),
+            (&["read:org:acme"], Some("org"), "bolt", None),
+            (&["write:org:acme", "write:*:acme/"], Some("org.issue"), "", None),
+            (&["write:org:acme", "write:*:acme/"], None, "acme/", None),
+            (&["write:org:acme", "write:org:acme*"], None, "", None),
+            (&["write:org:acme", "read"], None, "", None),
+            (&["write:org:{name}"], None, "", None),
+        ] {
+            assert_eq!(grants(entries).omitted_id(Role::Read, kind, prefix), expected, "{entries:?} {kind:?} {prefix}");
+        }
+        assert_eq!(grants(&["use:org:acme"]).omitted_id(Role::Use, Some("org"), ""), Some("acme"));
+        assert!(grants(&["read:org:acme"]).readable("org", "acme").is_empty());
+    }
+
+    #[test]
     fn a_final_name_means_one_id() {
         let grants = grants(&["write:user:{name}", "read:cart:of-{name}"]);
         let key = |kind, id| EntityKey::new(kind, id).unwrap();
@@ -402,13 +494,18 @@ mod tests {
 
     #[test]
     fn what_is_no_role_is_named() {
-        for entry in ["", "owner", "Read", "read:", "read:Cart", "admin:cart", "write:cart:", "read:*", " read"] {
+        for entry in
+            ["", "owner", "Read", "read:", "read:Cart", "admin:cart", "write:cart:", "write:cart:*", "read:*", " read"]
+        {
             assert_eq!(Grants::parse(["read", entry], "eve"), Err(Error(entry.to_owned())));
             assert_eq!(Grants::parse_known([entry], "eve"), Grants::default());
         }
-        for (entry, name) in
-            [("write:cart:user-{name}/", ""), ("write:cart:{name}", ""), ("write:cart:{name}/", "eve/2")]
-        {
+        for (entry, name) in [
+            ("write:cart:user-{name}/", ""),
+            ("write:cart:{name}", ""),
+            ("write:cart:{name}/", "eve/2"),
+            ("write:cart:{name}*", "eve"),
+        ] {
             assert!(Grants::parse([entry], name).is_err(), "{entry} of {name:?} would be more than its own");
         }
     }

@@ -274,9 +274,9 @@ mod tests {
         for (secret, roles, part) in [
             ("", &["read"][..], Some("an empty text")),
             ("x", &[], Some("no roles")),
-            ("x", &["write:cart:eu-*"], Some("write:cart:eu-*")),
+            ("x", &["write:cart:*-eu"], Some("write:cart:*-eu")),
             ("x", &["write:cart:{sub}/"], Some("write:cart:{sub}/")),
-            ("x", &["write:*:{name}/", "read"], None),
+            ("x", &["write:*:{name}/", "write:cart:eu*", "read"], None),
         ] {
             Ring::new(&[key("shop", blake3_of(secret), roles)], None, [0; 32]).unwrap();
             let warning = warnings.take().pop();

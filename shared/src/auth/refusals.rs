@@ -186,7 +186,7 @@ pub(super) fn lacking(principal: &Principal, role: Role, target: Target<'_>) -> 
             let kind = key.kind();
             let roles = match role {
                 Role::Replicate => format!("the role {name} or {name}:{kind}"),
-                _ => format!("the role {name}, {name}:{kind}, or {name}:{kind}:PREFIX with a prefix of its id"),
+                _ => format!("the role {name}, {name}:{kind}, {name}:{kind}:ID, or {name}:{kind}:PREFIX*"),
             };
             (format!("this entity of the kind {kind}"), roles)
         }

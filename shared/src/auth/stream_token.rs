@@ -118,7 +118,7 @@ mod tests {
         assert_eq!(principal.grants.bound_version(), Some(7));
         assert!(principal.grants.allow(Role::Read, Target::Entity(&entity("alice"))));
         assert!(!principal.grants.allow(Role::Write, Target::Entity(&entity("alice"))));
-        assert!(!principal.grants.allow(Role::Read, Target::Entity(&entity("bob"))));
+        assert!(!principal.grants.allow(Role::Read, Target::Entity(&entity("alice2"))));
         assert_eq!(tokens.check(&token, &entity("alice"), last + 1), Err(Refusal::Expired));
         assert_eq!(tokens.check(&token, &entity("bob"), NOW), Err(Refusal::BadToken));
         assert_eq!(tokens.check(&token, &entity("alice2"), NOW), Err(Refusal::BadToken));

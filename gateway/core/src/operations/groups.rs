@@ -206,6 +206,7 @@ mod tests {
             ("read:cart", r#"{"kinds":["cart","account"]}"#, false),
             ("read:cart:acme/", r#"{"kinds":["cart"]}"#, false),
             ("read:cart:acme/", r#"{"kinds":["cart"],"prefix":"acme"}"#, false),
+            ("read:cart:acme", r#"{"kinds":["cart"],"prefix":"acme"}"#, false),
             ("read:cart:acme/", r#"{"kinds":["cart"],"prefix":"acme/"}"#, true),
             ("write:cart:acme/", r#"{"kinds":["cart"],"prefix":"acme/eu-"}"#, true),
             ("read:cart:acme/", r#"{"prefix":"acme/"}"#, false),

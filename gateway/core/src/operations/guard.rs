@@ -48,6 +48,20 @@ pub(crate) fn may_use(principal: &Principal, role: Role, target: Target<'_>) -> 
     matches!(role, Role::Read | Role::Write) && principal.grants.allow(Role::Use, target)
 }
 
+/// Refuses a listing or a feed that would leave out an id on which the caller has `role`. Without a `kind`, it is of all kinds.
+pub(crate) fn check_selection(
+    principal: &Principal,
+    role: Role,
+    kind: Option<&str>,
+    prefix: &str,
+) -> Result<(), Problem> {
+    let Some(id) = principal.grants.omitted_id(role, kind, prefix) else { return Ok(()) };
+    Err(Problem::out_of_scope(format!(
+        "a role of this caller names the single id {id:?}, which listings and the feed cannot select. Read it by its id, and ask \
+         for other kinds or another prefix. If the role is meant for all ids that begin with it, end the role with / or *"
+    )))
+}
+
 /// Checks that the caller may force a deletion, and writes that to the audit log.
 pub(crate) fn authorize_force(
     guard: &Guard,

@@ -120,7 +120,7 @@ async fn a_tenant_reaches_its_own_entities_alone() {
     let config = Config { auth: berth_shared::auth::Config { keys, ..Default::default() }, ..Config::default() };
     let (_node, _gateway) = node_and_gateway(&seams, config).await;
     let mut client = entities(&seams).await;
-    for (id, code) in [("alice", GrpcCode::Ok), ("bob", GrpcCode::PermissionDenied)] {
+    for (id, code) in [("alice", GrpcCode::Ok), ("alice2", GrpcCode::PermissionDenied)] {
         let (id, keys) = (id.to_owned(), &["reader-key"]);
         let executed = client.execute(with(ExecuteRequest { id: id.clone(), ..add() }, keys)).await;
         let read = client.get(with(GetRequest { id: id.clone(), ..alice() }, keys)).await;

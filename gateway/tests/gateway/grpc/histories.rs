@@ -16,7 +16,8 @@ async fn histories(seams: &Seams) -> HistoriesClient<Channel> {
 async fn erasure_needs_its_own_role_and_reaches_the_owner_as_an_erasure() {
     for (role, expected) in [
         ("erase", GrpcCode::Ok),
-        ("erase:counter:ali", GrpcCode::Ok),
+        ("erase:counter:ali*", GrpcCode::Ok),
+        ("erase:counter:ali", GrpcCode::PermissionDenied),
         ("erase:counter:bob", GrpcCode::PermissionDenied),
         ("write", GrpcCode::PermissionDenied),
     ] {

@@ -17,7 +17,7 @@ pub(crate) use crate::forward::feed::FeedEvent;
 
 use self::parameters::Checked;
 use super::admitting::Entrance;
-use super::guard::authorize;
+use super::guard::{authorize, check_selection};
 use super::limits::CallerLimits;
 use super::live::OUTAGE_MAX;
 use super::parse::format_time;
@@ -130,6 +130,7 @@ impl<N: Nodes> ChangeFeed<N> {
 
         let mut selection = Selection::default();
         if kinds.is_empty() {
+            check_selection(principal, Role::Read, None, &prefix)?;
             let (kinds, other_kinds) = principal.grants.readable_by_kind(&prefix);
             selection = Selection { kinds, other_kinds: Some(other_kinds) };
         }
@@ -139,6 +140,7 @@ impl<N: Nodes> ChangeFeed<N> {
                 continue;
             }
             authorize(&self.guard, principal, Role::Read, Target::Kind(&kind), about)?;
+            check_selection(principal, Role::Read, Some(&kind), &prefix)?;
             let readable = principal.grants.readable(&kind, &prefix);
             selection.kinds.insert(kind, readable);
         }

@@ -10,6 +10,7 @@ use berth_shared::key;
 use berth_shared::protocol::query::{PAGE_BYTES_MAX, ancestor_of_prefix};
 
 use super::admitting::Entrance;
+use super::guard::check_selection;
 use super::parse::check_kind;
 use super::problem::Problem;
 use super::query::{Answer, Caller, Entity, FoundPage, ListRequest};
@@ -47,6 +48,8 @@ impl<N: Nodes> Listings<N> {
             }
             readable => (Acting::Trusted, readable),
         };
+        let role = if acting.is_checked() { Role::Use } else { Role::Read };
+        check_selection(caller.principal, role, Some(kind), prefix)?;
 
         let listing = Listing {
             acting,

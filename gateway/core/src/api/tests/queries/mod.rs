@@ -236,7 +236,7 @@ async fn a_caller_with_prefixes_queries_one_whole_tenant_of_its_own() {
     assert_eq!(ids(&get_as(&world, &acme, &format!("{CARTS}?order=total")).await), ["acme/1", "acme/2"]);
     assert_eq!(get_as(&world, &acme, TOTALS).await.json()["groups"][0]["count"], 2);
     assert_eq!(ids(&get_as(&world, &both, &of("bolt")).await), ["bolt/1"]);
-    assert_eq!(ids(&get_as(&world, &["read:*:acme"], &of("acmes")).await), ["acmes/1"]);
+    assert_eq!(ids(&get_as(&world, &["read:*:acme*"], &of("acmes")).await), ["acmes/1"]);
     assert!(world.lock().asked.drain(..).all(|(_, selection)| selection.index.on[0] == "@tenant"));
 
     for (roles, path, cause) in [
@@ -244,9 +244,13 @@ async fn a_caller_with_prefixes_queries_one_whole_tenant_of_its_own() {
         (&acme, of("acmes"), "in that tenant"),
         (&acme, of("null"), "in that tenant"),
         (&acme, format!("{}&where=@tenant:eq:acme", of("bolt")), "in that tenant"),
-        (&["read:cart:acme/1"], of("acme"), "in that tenant"),
-        (&["read:cart:acme"], of("acm"), "in that tenant"),
-        (&["read:cart:acme"], TOTALS.to_owned(), "where=@tenant:eq:NAME"),
+        (&["read:cart:acme/1*"], of("acme"), "in that tenant"),
+        (&["read:cart:acme"], of("acmes"), "only single ids"),
+        (&["read:cart:acme"], CARTS.to_owned(), "names the single id"),
+        (&["read:cart:acme"], "/v1/feed".to_owned(), "names the single id"),
+        (&["read:*:acme"], "/v1/feed?kind=cart&prefix=acme/".to_owned(), "names the single id"),
+        (&["read:cart:acme*"], of("acm"), "in that tenant"),
+        (&["read:cart:acme*"], TOTALS.to_owned(), "where=@tenant:eq:NAME"),
         (&both, format!("{TOTALS}?where=@tenant:prefix:acme"), "where=@tenant:eq:NAME"),
         (&["read:account"], TOTALS.to_owned(), "cart"),
     ] {
