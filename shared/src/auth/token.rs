@@ -294,13 +294,8 @@ impl Rules {
 
     /// Refuses a token with too many, because a kind could take a missing claim for a permission.
     fn shown_claims(&self, claims: &Claims) -> Result<caller::Claims, Refusal> {
-        let find = |path: &str| match path {
-            // Kinds see it with a fraction, however the token writes it.
-            "exp" => claims.get(path)?.as_f64().map(Value::from),
-            _ => claim(claims, path).cloned(),
-        };
-        let shown = self.claims.iter().filter_map(|(name, path)| Some((name.clone(), find(path)?)));
-        caller::Claims::new(shown.collect()).map_err(|_| Refusal::LargeClaims)
+        let found = self.claims.iter().filter_map(|(name, path)| Some((name.clone(), shown::find(claims, path)?)));
+        caller::Claims::new(found.collect()).map_err(|_| Refusal::LargeClaims)
     }
 }
 
@@ -358,6 +353,7 @@ pub(super) fn sought(token: &[u8], refusal: Refusal) -> Option<blake3::Hash> {
 pub mod fuzz;
 #[cfg(test)]
 mod providers;
+mod shown;
 #[cfg(test)]
 mod tests;
 mod verified;

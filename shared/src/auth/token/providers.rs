@@ -65,6 +65,31 @@ fn keycloak_tokens_work() {
 }
 
 #[test]
+fn unverified_addresses_are_withheld() {
+    let paths = [("email", "email"), ("login", "preferred_username"), ("phone", "phone_number"), ("work", "job.email")];
+    let shown = |flag: Option<Value>| {
+        let mut token = json!({
+            "sub": "s", "aud": "a", "email": "Bob@shop.test", "preferred_username": "bob@shop.test", "phone_number": "+15550100",
+            "job": {"email": "bob@work.test"},
+        });
+        if let Some(flag) = flag {
+            token["email_verified"] = flag.clone();
+            token["phone_number_verified"] = flag.clone();
+            token["job"]["email_verified"] = flag;
+        }
+        let claims = check("i", "a", &paths, token).unwrap().claims;
+        paths.map(|(name, _)| claims.get(name).is_some())
+    };
+
+    for flag in [None, Some(json!(true)), Some(json!("true"))] {
+        assert_eq!(shown(flag.clone()), [true; 4], "{flag:?}");
+    }
+    for flag in [json!(false), json!("false"), Value::Null] {
+        assert_eq!(shown(Some(flag.clone())), [false; 4], "{flag}");
+    }
+}
+
+#[test]
 fn firebase_tokens_work() {
     let subject = "Zk3qT9bXw2RrYp7LmN0aVc5sHd81";
     let token = json!({
