@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::fetch::{Source, Url, address_of};
 use super::grants::Grants;
 use super::keys::ApiKey;
+use super::token::shown::{IDENTIFYING_CLAIMS, strip_tenant};
 use super::token::{ALGORITHMS, TENANT, is_guid};
 use crate::process::config::{self, HumanDuration, Validate, allow, nested, within};
 
@@ -64,7 +65,7 @@ pub struct JwtConfig {
     pub leeway: HumanDuration,
     /// The claim that lists roles.
     pub roles_claim: String,
-    /// With `{tenantid}`: the tenants whose tokens may list roles.
+    /// With `{tenantid}`: the tenants whose tokens may list roles, and whose claims kinds see as they are.
     pub trusted_tenants: Vec<String>,
     /// Roles that every valid token has, besides those that it lists.
     pub default_roles: Vec<String>,
@@ -234,6 +235,24 @@ impl JwtConfig {
         Ok(())
     }
 
+    /// Refuses a path of `claims` for which kinds would never see a value.
+    fn check_tenants_of_claim(&self, name: &str, path: &str) -> Result<(), config::Error> {
+        let key = format!("claims.{name}");
+        let shown = format!("{path:?}");
+        let is_qualified = strip_tenant(path).is_some();
+        if !self.issuer.as_ref().is_some_and(|issuer| issuer.contains(TENANT)) {
+            return allow(!is_qualified, &key, shown, "paths without {tenantid}, because the issuer has none");
+        }
+
+        let is_supplied = is_qualified || !self.trusted_tenants.is_empty() || IDENTIFYING_CLAIMS.contains(&path);
+        let allowed = format!(
+            "{}, because anybody can found an organization and choose its other claims. List the organizations that may state \
+             this claim in trusted_tenants, or write \"{TENANT}~{path}\" for values that begin with their organization",
+            IDENTIFYING_CLAIMS.join(", ")
+        );
+        allow(is_supplied, &key, shown, allowed)
+    }
+
     fn validate_several(&self) -> Result<(), config::Error> {
         let has_no_others = *self == Self { issuers: self.issuers.clone(), ..Self::default() };
         let allowed = "either the settings of a single issuer, or only issuers, where each has all its own settings. Moving an \
@@ -295,6 +314,7 @@ impl Validate for JwtConfig {
         for (name, path) in &self.claims {
             let allowed = "names of claims and paths to them, such as \"realm_access.roles\"";
             allow(!path.is_empty() && path.trim() == path, &format!("claims.{name}"), format!("{path:?}"), allowed)?;
+            self.check_tenants_of_claim(name, path)?;
         }
         let seconds = HumanDuration::from_secs;
         within("jwks_refresh", self.jwks_refresh, seconds(30)..=seconds(24 * 3600))?;
@@ -343,6 +363,20 @@ mod tests {
         let beside_keys =
             Config { jwt: jwt("https://id.test", "shop "), keys_file: Some("keys".into()), ..Config::default() };
         assert!(beside_keys.validate().is_ok() && beside_keys.without_effect()[0].1.contains("no token can match"));
+    }
+
+    #[test]
+    fn claims_of_all_organizations_need_a_declaration() {
+        let is_valid = |issuer: &str, path: &str, trusted: &[&str]| {
+            let claims = [("claim".to_owned(), path.to_owned())].into();
+            let trusted_tenants = trusted.iter().map(|tenant| (*tenant).to_owned()).collect();
+            JwtConfig { claims, trusted_tenants, ..jwt(issuer, "shop") }.validate().is_ok()
+        };
+        let all = "https://id.test/{tenantid}/v2.0";
+
+        assert!(!is_valid(all, "roles", &[]) && !is_valid("https://id.test", "{tenantid}~roles", &[]));
+        assert!(is_valid(all, "tid", &[]) && is_valid(all, "{tenantid}~roles", &[]));
+        assert!(is_valid(all, "roles", &["3c1d7b90-52ae-4f68-b0d4-91e6a8f27c35"]));
     }
 
     #[test]

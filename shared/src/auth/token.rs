@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
+use self::shown::Tenant;
 use self::verified::Verified;
 use super::grants::Grants;
 use super::{Error, JwtConfig, Principal, Refusal, signature};
@@ -78,7 +79,7 @@ pub(super) struct Rules {
     pub(super) algorithms: Vec<Algorithm>,
     pub(super) leeway: Duration,
     pub(super) roles_claim: String,
-    /// The tenants whose tokens may grant roles, if the issuer has tenants.
+    /// The tenants whose tokens may grant roles and state any claim, if the issuer has tenants.
     pub(super) trusted_tenants: Vec<String>,
     pub(super) default_roles: Vec<String>,
     /// Paths of the claims that kinds may see, by the names under which they see them.
@@ -234,9 +235,10 @@ impl Rules {
         let parts = [self.name.as_deref(), tenant, Some(subject.ok_or(Refusal::BadClaim("sub"))?)];
         let name = parts.into_iter().flatten().collect::<Vec<_>>().join(NAME_SEPARATOR);
         let is_trusted = |tenant: &str| self.trusted_tenants.iter().any(|trusted| trusted.eq_ignore_ascii_case(tenant));
+        let tenant = tenant.map(|id| Tenant { id, is_trusted: is_trusted(id) });
         let listed: Vec<&str> = match claim(claims, &self.roles_claim) {
             // Anybody can found an organization, and assign roles to its users.
-            _ if !tenant.is_none_or(is_trusted) => Vec::new(),
+            _ if tenant.is_some_and(|tenant| !tenant.is_trusted) => Vec::new(),
             Some(Value::Array(entries)) => entries.iter().filter_map(Value::as_str).collect(),
             Some(Value::String(entries)) => entries.split_whitespace().collect(),
             _ => Vec::new(),
@@ -245,7 +247,7 @@ impl Rules {
         let is_end_user = grants.has_only_use();
         grants.add_known(self.default_roles.iter().map(String::as_str), &name);
         let principal = Principal::new(format!("jwt:{name}"), grants);
-        Ok(Principal { claims: self.shown_claims(claims)?, is_end_user, ..principal })
+        Ok(Principal { claims: self.shown_claims(claims, tenant)?, is_end_user, ..principal })
     }
 
     /// Returns the token's tenant, if the issuer has tenants.
@@ -293,8 +295,9 @@ impl Rules {
     }
 
     /// Refuses a token with too many, because a kind could take a missing claim for a permission.
-    fn shown_claims(&self, claims: &Claims) -> Result<caller::Claims, Refusal> {
-        let found = self.claims.iter().filter_map(|(name, path)| Some((name.clone(), shown::find(claims, path)?)));
+    fn shown_claims(&self, claims: &Claims, tenant: Option<Tenant<'_>>) -> Result<caller::Claims, Refusal> {
+        let found =
+            self.claims.iter().filter_map(|(name, path)| Some((name.clone(), shown::find(claims, path, tenant)?)));
         caller::Claims::new(found.collect()).map_err(|_| Refusal::LargeClaims)
     }
 }
@@ -353,7 +356,7 @@ pub(super) fn sought(token: &[u8], refusal: Refusal) -> Option<blake3::Hash> {
 pub mod fuzz;
 #[cfg(test)]
 mod providers;
-mod shown;
+pub(super) mod shown;
 #[cfg(test)]
 mod tests;
 mod verified;

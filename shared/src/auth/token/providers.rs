@@ -139,9 +139,9 @@ fn entra_tokens_name_their_tenant() {
     let of = |tenant: Value| {
         let token =
             json!({"sub": "Qx4", "aud": "app", "azp": "page", "tid": tenant, "groups": groups, "berth": ["admin"]});
-        check(ENTRA, "app", &[("groups", "groups")], token)
+        check(ENTRA, "app", &[("groups", "groups"), ("tenant", "tid")], token)
     };
-    assert_user(&of(json!(TENANT)).unwrap(), &format!("{TENANT}~Qx4"), &json!({"groups": groups}));
+    assert_user(&of(json!(TENANT)).unwrap(), &format!("{TENANT}~Qx4"), &json!({"tenant": TENANT}));
     for other in [json!(TENANT.replace('3', "4")), json!(""), Value::Null] {
         assert_eq!(of(other), Err(Refusal::WrongIssuer));
     }
@@ -157,6 +157,30 @@ fn a_trusted_tenant_grants_roles_and_keeps_its_names() {
         let may_write = user.grants.allow(Role::Write, Target::Entity(&EntityKey::new("cart", "a").unwrap()));
         assert_eq!((&*user.name, may_write), (&*format!("jwt:{tenant}~s"), is_admin));
     }
+}
+
+#[test]
+fn foreign_organizations_cannot_claim_staff() {
+    let paths = [("roles", "roles"), ("email", "email"), ("user", "oid"), ("local", "{tenantid}~roles")];
+    let rules = Rules {
+        issuer: ENTRA.to_owned(),
+        trusted_tenants: vec![TENANT.to_owned()],
+        claims: paths.map(|(name, path)| (name.to_owned(), path.to_owned())).into(),
+        ..rules()
+    };
+    let shown = |tenant: &str| {
+        let claims = json!({
+            "iss": ENTRA.replace("{tenantid}", tenant), "tid": tenant, "sub": "s", "oid": "o", "aud": "berth", "exp": NOW,
+            "roles": ["staff"], "email": "ann@shop.test",
+        });
+        let user = rules.check_claims(claims.as_object().unwrap(), None, None, NOW).unwrap();
+        serde_json::from_str::<Value>(user.claims.as_json()).unwrap()
+    };
+
+    let own = json!({"roles": ["staff"], "email": "ann@shop.test", "user": "o", "local": [format!("{TENANT}~staff")]});
+    assert_eq!(shown(TENANT), own);
+    let foreign = TENANT.replace('3', "4");
+    assert_eq!(shown(&foreign), json!({"user": "o", "local": [format!("{foreign}~staff")]}));
 }
 
 #[test]

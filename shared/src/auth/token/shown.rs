@@ -3,13 +3,46 @@
 
 use serde_json::Value;
 
-use super::{Claims, claim, text};
+use super::{Claims, NAME_SEPARATOR, TENANT, claim, text};
 
 /// The claims that OpenID Connect pairs with a flag (Core 1.0, 5.1).
 const ADDRESS_CLAIMS: [&str; 2] = ["email", "phone_number"];
+/// The claims that identify a token, its user and its application. Entra ID sets them, and no organization chooses their values.
+pub(in crate::auth) const IDENTIFYING_CLAIMS: [&str; 9] =
+    ["tid", "oid", "sub", "iss", "aud", "azp", "exp", "iat", "nbf"];
+
+/// The organization of a token whose issuer has tenants.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Tenant<'a> {
+    pub(super) id: &'a str,
+    pub(super) is_trusted: bool,
+}
+
+/// The rest of a path that begins with `{tenantid}~`, which asks for values that begin with their tenant.
+pub(in crate::auth) fn strip_tenant(path: &str) -> Option<&str> {
+    path.strip_prefix(TENANT)?.strip_prefix(NAME_SEPARATOR)
+}
 
 /// The value that kinds see for a path of the setting `claims`.
-pub(super) fn find(claims: &Claims, path: &str) -> Option<Value> {
+pub(super) fn find(claims: &Claims, path: &str, tenant: Option<Tenant<'_>>) -> Option<Value> {
+    // Anybody can found an organization, and decide what its tokens say.
+    match (tenant, strip_tenant(path)) {
+        (Some(tenant), Some(path)) => qualified(&find_verified(claims, path)?, tenant.id),
+        (Some(tenant), None) if !tenant.is_trusted && !IDENTIFYING_CLAIMS.contains(&path) => None,
+        _ => find_verified(claims, path),
+    }
+}
+
+/// Puts the tenant before a text, or before each text of an array. Other values cannot be told apart by tenant.
+fn qualified(value: &Value, tenant: &str) -> Option<Value> {
+    let qualify = |value: &Value| Some(Value::String(format!("{tenant}{NAME_SEPARATOR}{}", value.as_str()?)));
+    match value {
+        Value::Array(elements) => Some(Value::Array(elements.iter().filter_map(qualify).collect())),
+        value => qualify(value),
+    }
+}
+
+fn find_verified(claims: &Claims, path: &str) -> Option<Value> {
     // Kinds see it with a fraction, however the token writes it.
     if path == "exp" {
         return claims.get(path)?.as_f64().map(Value::from);
