@@ -139,6 +139,16 @@ impl Config {
         !self.takes_keys() && !self.takes_tokens()
     }
 
+    /// True if every token, or every anonymous caller, has a role whose reach depends on which kinds have access rules.
+    pub fn depends_on_rules(&self) -> bool {
+        let mut grants = Grants::parse_anonymous(&self.anonymous_roles).unwrap_or_default();
+        for (_, jwt) in self.jwt.each_issuer() {
+            // Any subject will do in place of `{name}`.
+            grants.add_common(jwt.default_roles.iter().map(String::as_str), "subject");
+        }
+        !self.is_open() && grants.depends_on_rules()
+    }
+
     /// Settings without effect, each with the reason.
     pub(super) fn without_effect(&self) -> Vec<(&'static str, String)> {
         let why = || match self.mode {

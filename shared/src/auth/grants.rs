@@ -1,6 +1,7 @@
 //! Permissions of a credential: roles, optionally limited to some kinds, and to single ids or ids with a prefix. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use crate::caller::Roles;
 use crate::ids::Version;
@@ -42,14 +43,26 @@ pub enum Target<'a> {
 /// The roles of one credential.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Grants {
-    read: Scope,
-    audit: Scope,
-    write: Scope,
+    /// The roles that were given to this caller in particular. They bypass access rules.
+    own: DataRoles,
+    /// The roles that anybody can get, by signing up or by sending no credential. They bypass no rules: on a kind that has some,
+    /// `write` acts as `use`, and the others as `use` for reads alone.
+    common: DataRoles,
+    /// Set only if there are common roles and such kinds.
+    kinds_with_rules: Option<Arc<BTreeSet<String>>>,
     erase: Scope,
     replicate: Scope,
     using: Scope,
     admin: bool,
     bound_version: Option<Version>,
+}
+
+/// The roles that include reading whole states.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct DataRoles {
+    read: Scope,
+    audit: Scope,
+    write: Scope,
 }
 
 /// The entities that one role covers.
@@ -96,7 +109,7 @@ impl Grants {
     pub(super) fn read_one(entity: &EntityKey, bound_version: Option<Version>) -> Self {
         let ids = Ids { exact: BTreeSet::from([entity.id().into()]), ..Ids::default() };
         let read = Scope { all: false, kinds: BTreeMap::from([(entity.kind().into(), ids)]) };
-        Self { read, bound_version, ..Self::default() }
+        Self { own: DataRoles { read, ..DataRoles::default() }, bound_version, ..Self::default() }
     }
 
     /// Set for a stream token, which reads only the entity that has had this version, and no later one with its id.
@@ -108,7 +121,7 @@ impl Grants {
     pub fn parse<'a>(entries: impl IntoIterator<Item = &'a str>, name: &str) -> Result<Self, Error> {
         let mut grants = Self::default();
         for entry in entries {
-            if !grants.add(entry, name) {
+            if !grants.add(entry, name, false) {
                 return Err(Error(entry.to_owned()));
             }
         }
@@ -118,55 +131,121 @@ impl Grants {
     /// Like [`Self::parse`], but ignores entries that are not roles.
     pub fn parse_known<'a>(entries: impl IntoIterator<Item = &'a str>, name: &str) -> Self {
         let mut grants = Self::default();
-        grants.add_known(entries, name);
+        for entry in entries {
+            grants.add(entry, name, false);
+        }
         grants
     }
 
-    pub(super) fn add_known<'a>(&mut self, entries: impl IntoIterator<Item = &'a str>, name: &str) {
+    /// Parses the roles of callers without a credential. Only `read` is common, because `write` or `audit` for them opens the port.
+    pub(super) fn parse_anonymous(entries: &[String]) -> Result<Self, Error> {
+        let mut grants = Self::parse(entries.iter().map(String::as_str), "")?;
+        grants.common.read = std::mem::take(&mut grants.own.read);
+        Ok(grants)
+    }
+
+    /// Adds roles that every token has, and ignores entries that are not roles.
+    pub(super) fn add_common<'a>(&mut self, entries: impl IntoIterator<Item = &'a str>, name: &str) {
         for entry in entries {
-            self.add(entry, name);
+            self.add(entry, name, true);
         }
+    }
+
+    /// True if the permissions change when a kind gets access rules.
+    pub fn depends_on_rules(&self) -> bool {
+        self.common.allow(Role::Read, Target::Anything)
+    }
+
+    /// The permissions if these kinds have access rules. There must be at least one.
+    pub(super) fn under_rules(&self, kinds: Arc<BTreeSet<String>>) -> Self {
+        Self { kinds_with_rules: Some(kinds), ..self.clone() }
     }
 
     /// True if `role` is granted on `target`.
     pub fn allow(&self, role: Role, target: Target<'_>) -> bool {
         self.admin
             || match role {
-                Role::Read => [&self.read, &self.write, &self.audit].iter().any(|scope| scope.contains(target)),
-                Role::Audit => self.audit.contains(target),
-                Role::Write => self.write.contains(target),
+                Role::Read | Role::Audit | Role::Write => {
+                    let is_exempt = || target == Target::Anything || !self.has_rules(target);
+                    self.own.allow(role, target) || (self.common.allow(role, target) && is_exempt())
+                }
                 Role::Erase => self.erase.contains(target),
                 Role::Replicate => self.replicate.contains(target),
-                Role::Use => self.using.contains(target),
+                Role::Use => self.may_use(Role::Read, target),
                 Role::Admin => false,
             }
     }
 
+    /// True if the kind's rules may allow what otherwise needs `role`. Checking [`Role::Use`] is enough only for reads.
+    pub fn may_use(&self, role: Role, target: Target<'_>) -> bool {
+        matches!(role, Role::Read | Role::Write)
+            && (self.admin || self.using.contains(target) || self.yields_to_rules(role, target))
+    }
+
+    /// True if a common role would grant `role` on `target`, were it not for access rules.
+    pub(super) fn yields_to_rules(&self, role: Role, target: Target<'_>) -> bool {
+        self.has_rules(target) && self.common.allow(role, target)
+    }
+
+    /// A kind that a common role covers, but that its access rules keep out of the caller's feed.
+    pub fn omitted_kind(&self, prefix: &str) -> Option<&str> {
+        let is_omitted =
+            |kind: &&str| self.common.allow(Role::Read, Target::Kind(kind)) && self.readable(kind, prefix) != [prefix];
+        self.kinds_with_rules.as_ref()?.iter().map(String::as_str).find(is_omitted)
+    }
+
+    /// True if the target may include a kind with access rules.
+    fn has_rules(&self, target: Target<'_>) -> bool {
+        self.kinds_with_rules.as_ref().is_some_and(|kinds| match target {
+            Target::Anything | Target::Everything | Target::Kind(ANY_KIND) => true,
+            Target::Kind(kind) => kinds.contains(kind),
+            Target::Entity(key) => kinds.contains(key.kind()),
+        })
+    }
+
     pub(super) fn has_only_use(&self) -> bool {
-        let others = [&self.read, &self.audit, &self.write, &self.erase, &self.replicate];
-        !self.admin && !others.iter().any(|scope| scope.contains(Target::Anything))
+        ![Role::Read, Role::Erase, Role::Replicate].into_iter().any(|role| self.allow(role, Target::Anything))
     }
 
     /// The roles on `entity`, as a kind sees them.
     pub fn roles(&self, entity: &EntityKey) -> Roles {
         // In the order of `Roles::NAMES`. Every command asks for this, so no names are compared.
         let roles = [Role::Read, Role::Audit, Role::Write, Role::Erase, Role::Admin, Role::Replicate, Role::Use];
-        Roles(
-            roles
-                .into_iter()
-                .rev()
-                .fold(0, |bits, role| bits << 1 | u8::from(self.allow(role, Target::Entity(entity)))),
-        )
+        let target = Target::Entity(entity);
+        // Nodes let a caller with `use` send signals, so the use of a mere reader does not count.
+        let has =
+            |role: Role| if role == Role::Use { self.may_use(Role::Write, target) } else { self.allow(role, target) };
+        Roles(roles.into_iter().rev().fold(0, |bits, role| bits << 1 | u8::from(has(role))))
     }
 
     /// Prefixes of the readable ids of `kind` within `prefix`: ascending, and none a prefix of another.
     pub fn readable(&self, kind: &str, prefix: &str) -> Vec<String> {
-        self.covered(&[&self.read, &self.write, &self.audit], kind, prefix)
+        self.covered(&self.scopes(Role::Read, kind), kind, prefix)
     }
 
     /// Like [`Self::readable`], for the role `use`.
     pub fn usable(&self, kind: &str, prefix: &str) -> Vec<String> {
-        self.covered(&[&self.using], kind, prefix)
+        self.covered(&self.scopes(Role::Use, kind), kind, prefix)
+    }
+
+    /// The scopes that grant `use` on `kind`, or for any other role those that grant `read`.
+    fn scopes(&self, role: Role, kind: &str) -> Vec<&Scope> {
+        let is_use = role == Role::Use;
+        let mut scopes = if is_use { vec![&self.using] } else { self.own.scopes().to_vec() };
+        if self.has_rules(Target::Kind(kind)) == is_use {
+            scopes.extend(self.common.scopes());
+        }
+        scopes
+    }
+
+    /// The kinds that the roles with `read` name, which may include [`ANY_KIND`].
+    fn named_kinds(&self) -> impl Iterator<Item = &str> {
+        self.own
+            .scopes()
+            .into_iter()
+            .chain(self.common.scopes())
+            .flat_map(|scope| scope.kinds.keys())
+            .map(|kind| &**kind)
     }
 
     fn covered(&self, scopes: &[&Scope], kind: &str, prefix: &str) -> Vec<String> {
@@ -187,9 +266,8 @@ impl Grants {
 
     /// Prefixes of the readable ids within `prefix`, as by [`Self::readable`]: for each kind that a role names, and for all others.
     pub fn readable_by_kind(&self, prefix: &str) -> (BTreeMap<String, Vec<String>>, Vec<String>) {
-        let named = [&self.read, &self.write, &self.audit].into_iter().flat_map(|scope| scope.kinds.keys());
-        let named =
-            named.filter(|kind| &***kind != ANY_KIND).map(|kind| (kind.to_string(), self.readable(kind, prefix)));
+        let named = self.named_kinds().filter(|kind| *kind != ANY_KIND);
+        let named = named.map(|kind| (kind.to_owned(), self.readable(kind, prefix)));
         (named.collect(), self.readable(ANY_KIND, prefix))
     }
 
@@ -197,29 +275,29 @@ impl Grants {
     /// must be refused then, because its reader could not tell that something is missing. That includes selections of longer
     /// ids, in case the id was meant as a prefix.
     pub fn omitted_id(&self, role: Role, kind: Option<&str>, prefix: &str) -> Option<&str> {
-        let scopes = if role == Role::Use { vec![&self.using] } else { vec![&self.read, &self.write, &self.audit] };
-        let named = scopes.iter().copied().flat_map(|scope| scope.kinds.keys()).map(|kind| &**kind);
-        let kinds: BTreeSet<&str> = kind.map_or_else(|| named.collect(), |kind| BTreeSet::from([kind]));
+        let kinds: BTreeSet<&str> = kind.map_or_else(|| self.named_kinds().collect(), |kind| BTreeSet::from([kind]));
 
         kinds.into_iter().find_map(|kind| {
+            let scopes = self.scopes(role, kind);
             let is_omitted = |id: &&str| narrower(id, prefix).is_some_and(|it| self.covered(&scopes, kind, it) != [it]);
             let ids = scopes.iter().copied().flat_map(|scope| scope.of(kind)).flat_map(|ids| &ids.exact);
             ids.map(|id| &**id).find(is_omitted)
         })
     }
 
-    fn add(&mut self, entry: &str, name: &str) -> bool {
+    fn add(&mut self, entry: &str, name: &str, is_common: bool) -> bool {
         let mut parts = entry.splitn(3, ':');
         let (role, kind, prefix) = (parts.next().unwrap_or_default(), parts.next(), parts.next());
+        let data = if is_common { &mut self.common } else { &mut self.own };
         let scope = match role {
-            "read" => &mut self.read,
-            "write" => &mut self.write,
+            "read" => &mut data.read,
+            "write" => &mut data.write,
             "erase" => &mut self.erase,
-            "audit" => &mut self.audit,
+            "audit" => &mut data.audit,
             "use" => &mut self.using,
             // A connector's pass is complete only if it covers whole kinds.
             "replicate" if prefix.is_none() && kind.is_none_or(|kind| check_kind(kind).is_ok()) => {
-                self.write.kinds.entry(POSITION_KIND.into()).or_default().all = true;
+                data.write.kinds.entry(POSITION_KIND.into()).or_default().all = true;
                 &mut self.replicate
             }
             "admin" if kind.is_none() => {
@@ -293,6 +371,21 @@ pub(super) fn warn_of_patterns(roles: &[String]) {
                  the only placeholder"
             );
         }
+    }
+}
+
+impl DataRoles {
+    fn allow(&self, role: Role, target: Target<'_>) -> bool {
+        match role {
+            Role::Read => self.scopes().iter().any(|scope| scope.contains(target)),
+            Role::Audit => self.audit.contains(target),
+            Role::Write => self.write.contains(target),
+            Role::Erase | Role::Admin | Role::Replicate | Role::Use => false,
+        }
+    }
+
+    fn scopes(&self) -> [&Scope; 3] {
+        [&self.read, &self.write, &self.audit]
     }
 }
 
@@ -477,6 +570,35 @@ mod tests {
         }
         assert_eq!(grants(&["use:org:acme"]).omitted_id(Role::Use, Some("org"), ""), Some("acme"));
         assert!(grants(&["read:org:acme"]).readable("org", "acme").is_empty());
+    }
+
+    #[test]
+    fn common_roles_bypass_no_rules() {
+        let with_rules = |own: &[&str], common: &str| {
+            let mut grants = grants(own);
+            grants.add_common([common], "eve");
+            grants.under_rules(Arc::new(BTreeSet::from(["room".to_owned()])))
+        };
+        let room = EntityKey::new("room", "eve/1").unwrap();
+        let cart = EntityKey::new("cart", "eve/1").unwrap();
+
+        for (common, prefix, may_write) in
+            [("read", "", false), ("audit", "", false), ("write", "", true), ("write:*:{name}/", "eve/", true)]
+        {
+            let user = with_rules(&[], common);
+            assert_eq!(user.roles(&room), Roles::named(may_write.then_some("use")), "{common}");
+            assert!(user.may_use(Role::Read, Target::Entity(&room)), "{common}");
+            assert!(user.readable("room", "").is_empty() && user.readable_by_kind("").1.is_empty(), "{common}");
+            assert_eq!(user.usable("room", ""), [prefix], "{common}");
+            assert!(!user.allow(Role::Read, Target::Everything), "{common}");
+            assert_eq!(user.omitted_kind(""), Some("room"), "{common}");
+
+            assert!(user.roles(&cart).contains("read") && !user.allow(Role::Use, Target::Kind("cart")), "{common}");
+            assert_eq!(user.readable("cart", ""), [prefix], "{common}");
+        }
+
+        let server = with_rules(&["read"], "read");
+        assert!(server.roles(&room).contains("read") && server.omitted_kind("").is_none());
     }
 
     #[test]

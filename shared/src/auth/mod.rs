@@ -7,6 +7,7 @@ mod fetch;
 mod grants;
 mod issuers;
 mod keys;
+mod kinds_with_rules;
 mod mismatch;
 mod refusals;
 mod signature;
@@ -29,6 +30,7 @@ pub use fetch::KeyState;
 pub use grants::{Grants, Role, Target};
 pub use issuers::MissingKeys;
 pub use keys::ApiKey;
+pub use kinds_with_rules::KindsWithRules;
 pub use refusals::{AUDIT, About, Refusal};
 pub use stream_token::LIFE as STREAM_TOKEN_LIFE;
 #[cfg(any(test, fuzzing))]
@@ -96,6 +98,7 @@ pub struct Guard {
     audience: Option<Box<str>>,
     refusals: Arc<Refusals>,
     stream_tokens: StreamTokens,
+    kinds_with_rules: KindsWithRules,
     seams: Seams,
 }
 
@@ -150,7 +153,14 @@ impl Guard {
 
     fn new(policy: Policy, refusals: Refusals, seams: &Seams) -> Self {
         let (policy, refusals) = (Arc::new(policy), Arc::new(refusals));
-        Self { policy, audience: None, refusals, stream_tokens: StreamTokens::new([]), seams: seams.clone() }
+        Self {
+            policy,
+            audience: None,
+            refusals,
+            stream_tokens: StreamTokens::new([]),
+            kinds_with_rules: KindsWithRules::default(),
+            seams: seams.clone(),
+        }
     }
 
     /// A guard for a part of the port that is a resource of its own (RFC 8707). It shares keys and metrics with this one, but
@@ -161,6 +171,7 @@ impl Guard {
             audience: Some(audience.into()),
             refusals: self.refusals.clone(),
             stream_tokens: StreamTokens::new([]),
+            kinds_with_rules: self.kinds_with_rules.clone(),
             seams: self.seams.clone(),
         }
     }
@@ -168,6 +179,11 @@ impl Guard {
     /// Makes tokens for live histories with the first of `secrets`, and accepts those of the others too.
     pub fn with_stream_secrets<'a>(self, secrets: impl IntoIterator<Item = &'a str>) -> Self {
         Self { stream_tokens: StreamTokens::new(secrets), ..self }
+    }
+
+    /// The kinds on which the roles that every caller has are subject to access rules.
+    pub fn kinds_with_rules(&self) -> &KindsWithRules {
+        &self.kinds_with_rules
     }
 
     /// True if everybody may do everything.
@@ -188,14 +204,19 @@ impl Guard {
         };
         let credential = credential(headers);
         let principal = match (credential, &credentials.anonymous) {
-            (Err(Refusal::Missing), Some(anonymous)) => return Ok(anonymous.clone()),
+            (Err(Refusal::Missing), Some(anonymous)) => Ok(anonymous.clone()),
             (Err(refusal), _) => Err(refusal),
             (Ok(credential), _) => credentials.find(credential, self.audience.as_deref()).await,
         };
-        principal.inspect_err(|refusal| {
+        let principal = principal.inspect_err(|refusal| {
             let why = token::explain(*refusal, credential.unwrap_or_default());
             self.refusals.note(*refusal, "", &why, about);
-        })
+        })?;
+        if !principal.grants.depends_on_rules() {
+            return Ok(principal);
+        }
+        // Boxed, so that the future of every request does not grow.
+        Box::pin(self.kinds_with_rules.restrict(principal, self.seams.spawner)).await
     }
 
     /// Makes a short-lived token for the live history of `entity`, which has had `version`; `None` without a secret for it.
@@ -328,7 +349,7 @@ fn anonymous(roles: &[String]) -> Result<Option<Principal>, String> {
         return Ok(None);
     }
     grants::warn_of_patterns(roles);
-    let grants = Grants::parse(roles.iter().map(String::as_str), "").map_err(|error| error.to_string())?;
+    let grants = Grants::parse_anonymous(roles).map_err(|error| error.to_string())?;
     Ok(Some(Principal::new("", grants)))
 }
 

@@ -58,13 +58,15 @@ pub enum Refusal {
         /// Time until the next fetch.
         retry_seconds: u8,
     },
+    /// No node has said yet which kinds have access rules.
+    NoRules,
     /// The caller is known, but lacks the role.
     Forbidden,
     /// A browser page of another origin asks for a change.
     ForeignPage,
 }
 
-const ALL: [Refusal; 20] = [
+const ALL: [Refusal; 21] = [
     Refusal::Missing,
     Refusal::Malformed,
     Refusal::OtherScheme,
@@ -83,6 +85,7 @@ const ALL: [Refusal; 20] = [
     Refusal::LargeClaims,
     Refusal::NoKeys,
     Refusal::NewSigner { retry_seconds: 0 },
+    Refusal::NoRules,
     Refusal::Forbidden,
     Refusal::ForeignPage,
 ];
@@ -91,7 +94,7 @@ impl Refusal {
     /// Value of `WWW-Authenticate` (RFC 6750, 3). Without a bearer credential it has no error code (3.1).
     pub fn challenge(self) -> &'static str {
         match self {
-            Self::Missing | Self::OtherScheme | Self::NoKeys | Self::NewSigner { .. } => "Bearer",
+            Self::Missing | Self::OtherScheme | Self::NoKeys | Self::NewSigner { .. } | Self::NoRules => "Bearer",
             Self::Malformed => "Bearer error=\"invalid_request\"",
             Self::Forbidden => "Bearer error=\"insufficient_scope\"",
             _ => "Bearer error=\"invalid_token\"",
@@ -101,7 +104,7 @@ impl Refusal {
     /// Time after which to retry, if the credential could not be judged yet.
     pub fn retry_after(self) -> Option<Duration> {
         match self {
-            Self::NoKeys => Some(Duration::from_secs(1)),
+            Self::NoKeys | Self::NoRules => Some(Duration::from_secs(1)),
             Self::NewSigner { retry_seconds } => Some(Duration::from_secs(retry_seconds.into())),
             _ => None,
         }
@@ -130,6 +133,7 @@ impl Refusal {
             Self::LargeClaims => "large-claims",
             Self::NoKeys => "no-keys",
             Self::NewSigner { .. } => "new-signer",
+            Self::NoRules => "no-rules",
             Self::Forbidden => "forbidden",
             Self::ForeignPage => "foreign-page",
         }
@@ -160,6 +164,7 @@ impl fmt::Display for Refusal {
             Self::NewSigner { .. } => {
                 "the token is signed with a key that is not known yet; the keys are being fetched again, so try again later"
             }
+            Self::NoRules => "no node has said yet which kinds have access rules; try again later",
             Self::Forbidden => "this credential does not allow that",
             Self::ForeignPage => "a web page from another origin may not make changes here",
         })
@@ -191,7 +196,12 @@ pub(super) fn lacking(principal: &Principal, role: Role, target: Target<'_>) -> 
             (format!("this entity of the kind {kind}"), roles)
         }
     };
-    format!("{} may not {verb} {what}: that needs {roles}", principal.name)
+    let note = if principal.grants.yields_to_rules(role, target) {
+        ". A role that every caller has does not count where there are access rules"
+    } else {
+        ""
+    };
+    format!("{} may not {verb} {what}: that needs {roles}{note}", principal.name)
 }
 
 /// Counts and logs the refusals of one port.

@@ -51,6 +51,26 @@ async fn an_open_port_asks_nobody_who_they_are() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn common_roles_wait_for_the_rules() {
+    let seams = Seams::simulated(1);
+    let keys = vec![key("shop", "right", "read")];
+    let guard = guard(&Config { keys, anonymous_roles: vec!["read".to_owned()], ..Config::default() }, &seams).await;
+    let reads_rooms = async |headers: Vec<&[u8]>| {
+        guard.authenticate(headers).await.map(|caller| caller.grants.allow(Role::Read, Target::Kind("room")))
+    };
+
+    guard.0.kinds_with_rules().forget();
+    assert_eq!(reads_rooms(vec![]).await, Err(Refusal::NoRules));
+    assert_eq!(reads_rooms(header("Bearer right")).await, Ok(true));
+
+    for (kind, expected) in [("cart", true), ("room", false)] {
+        guard.0.kinds_with_rules().set([kind.to_owned()].into());
+        assert_eq!(reads_rooms(vec![]).await, Ok(expected));
+        assert_eq!(reads_rooms(header("Bearer right")).await, Ok(true));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn one_bearer_credential_is_asked_for() {
     let seams = Seams::simulated(1);
     let keys = vec![key("shop", "right", "write:cart")];

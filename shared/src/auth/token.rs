@@ -245,7 +245,7 @@ impl Rules {
         };
         let mut grants = Grants::parse_known(listed, &name);
         let is_end_user = grants.has_only_use();
-        grants.add_known(self.default_roles.iter().map(String::as_str), &name);
+        grants.add_common(self.default_roles.iter().map(String::as_str), &name);
         let principal = Principal::new(format!("jwt:{name}"), grants);
         Ok(Principal { claims: self.shown_claims(claims, tenant)?, is_end_user, ..principal })
     }

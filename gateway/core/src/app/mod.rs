@@ -34,7 +34,7 @@ use crate::forward::Forward;
 use crate::metrics::{Metrics, REFUSALS};
 use crate::nodes::{self, Connections};
 use crate::operations::Operations;
-use crate::operations::bypass::warn_of_bypasses;
+use crate::operations::bypass::prevent_bypasses;
 use crate::operations::streams::Streams;
 use crate::readiness::Readiness;
 use crate::{grpc, local_nodes, served_by};
@@ -122,7 +122,7 @@ async fn begin(
     let forward =
         Forward::new(connections.clone(), seams.clone(), config.attempt_timeout.0, metrics.clone(), admission);
     let operations = Arc::new(Operations::new(&config, forward, streams.clone(), guards.public.clone(), tracing));
-    warn_of_bypasses(&config.auth, &operations.forward, seams.spawner);
+    prevent_bypasses(&config.auth, &guards.public, &operations.forward, seams.spawner);
     let (api, awaits_kinds) = (api(&config, operations.clone()), operations.known_kinds.awaits_kinds.clone());
     let access = console_access(&config, &guards, &*public, tls.is_some(), admin_tls.is_some());
     let deployments = Arc::new(Deployments::new(operations.forward.clone(), seams.clone()));

@@ -49,7 +49,8 @@ pub(super) async fn survey(nodes: &Connections, seams: &Seams, key: &EntityKey, 
         }
     };
     let has = |role| client.grants.allow(role, Target::Entity(key));
-    let may = Removals { delete: has(Role::Write) || has(Role::Use), erase: has(Role::Erase), force: has(Role::Admin) };
+    let delete = has(Role::Write) || client.grants.may_use(Role::Write, Target::Entity(key));
+    let may = Removals { delete, erase: has(Role::Erase), force: has(Role::Admin) };
     let (mut view, mut parts) = (View { may, ..View::default() }, Vec::new());
     for (address, answer) in owners.iter().zip(join_all(owners.iter().map(ask)).await) {
         match answer {

@@ -89,6 +89,7 @@ impl Exchange {
                 return None;
             }
             let summary = whole.state["description"].as_str().map(str::to_owned);
+            let used = used.filter(|_| grants.may_use(Role::Write, Target::Kind(&name)));
             let commands =
                 if may(Role::Write) { whole.commands } else { used.map(|used| used.commands).unwrap_or_default() };
             Some(Kind { name, summary, commands, indexes: None })

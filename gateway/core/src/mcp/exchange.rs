@@ -154,7 +154,8 @@ impl Exchange {
         let (principal, target) = (&self.principal, key.map_or(Target::Kind(kind), Target::Entity));
         guard::authorize_or_use(&self.mcp.guard, principal, role, target, &self.about()).map_err(|problem| {
             // A caller who is limited to some ids has probably named a wrong one, and should not ask for all.
-            let has_some = [role, Role::Use].into_iter().any(|role| principal.grants.allow(role, Target::Kind(kind)));
+            let has_some =
+                principal.grants.allow(role, Target::Kind(kind)) || guard::may_use(principal, role, Target::Kind(kind));
             let name = if role == Role::Write { "write" } else { "read" };
             let mut prefixes = [principal.grants.readable(kind, ""), principal.grants.usable(kind, "")].concat();
             prefixes.retain(|prefix| has_some && !prefix.is_empty());

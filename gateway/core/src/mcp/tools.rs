@@ -118,7 +118,8 @@ pub(super) fn command(kind: &str, command: &str, schema: &Value, offer: Offer) -
 
 fn needs_prefix(principal: &Principal, kind: &str) -> bool {
     let may = |key: EntityKey| {
-        [Role::Write, Role::Use].iter().any(|role| principal.grants.allow(*role, Target::Entity(&key)))
+        let target = Target::Entity(&key);
+        principal.grants.allow(Role::Write, target) || principal.grants.may_use(Role::Write, target)
     };
     !entity_key(kind, "0").is_ok_and(may)
 }

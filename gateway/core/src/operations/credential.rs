@@ -25,7 +25,7 @@ pub const LAYER_LIFETIME: Duration = Duration::from_mins(5);
 #[derive(Clone)]
 pub(crate) struct Credential {
     guard: Arc<Guard>,
-    /// `None` for an anonymous caller, whose roles never change.
+    /// `None` for an anonymous caller.
     secret: Option<Secret>,
     /// True if a layer has named the caller, in place of a secret.
     is_of_layer: bool,
@@ -66,15 +66,18 @@ impl Credential {
         if is_of_layer {
             return end_of_session(spawner);
         }
-        let Some(secret) = secret.filter(|_| !guard.is_off()) else { return Box::pin(pending()) };
+        if guard.is_off() || (secret.is_none() && !principal.grants.depends_on_rules()) {
+            return Box::pin(pending());
+        }
         Box::pin(async move {
             let [method, path, from] = &about;
             let about = About { method, path, from };
             loop {
                 spawner.sleep(CHECK_INTERVAL).await;
                 let found = match &secret {
-                    Secret::Header(header) => guard.authenticate([header.as_bytes()], &about).await,
-                    Secret::StreamToken(token, key) => guard.authenticate_stream(token, key, &about),
+                    None => guard.authenticate(None::<&[u8]>, &about).await,
+                    Some(Secret::Header(header)) => guard.authenticate([header.as_bytes()], &about).await,
+                    Some(Secret::StreamToken(token, key)) => guard.authenticate_stream(token, key, &about),
                 };
                 match found {
                     Ok(found) if found == principal => {}

@@ -45,16 +45,22 @@ pub(crate) fn authorize_or_use(
 
 /// True if the caller's role `use` stands in for `role`.
 pub(crate) fn may_use(principal: &Principal, role: Role, target: Target<'_>) -> bool {
-    matches!(role, Role::Read | Role::Write) && principal.grants.allow(Role::Use, target)
+    principal.grants.may_use(role, target)
 }
 
-/// Refuses a listing or a feed that would leave out an id on which the caller has `role`. Without a `kind`, it is of all kinds.
+/// Refuses a listing or a feed that would leave out an id or a kind on which the caller has `role`. Without a `kind`, it is of all kinds.
 pub(crate) fn check_selection(
     principal: &Principal,
     role: Role,
     kind: Option<&str>,
     prefix: &str,
 ) -> Result<(), Problem> {
+    if let Some(omitted) = principal.grants.omitted_kind(prefix).filter(|_| kind.is_none()) {
+        return Err(Problem::out_of_scope(format!(
+            "the kind {omitted} has access rules, so a role that every caller has does not open its feed. Name only kinds without \
+             rules, or use a credential that has the role read itself"
+        )));
+    }
     let Some(id) = principal.grants.omitted_id(role, kind, prefix) else { return Ok(()) };
     Err(Problem::out_of_scope(format!(
         "a role of this caller names the single id {id:?}, which listings and the feed cannot select. Read it by its id, and ask \

@@ -218,6 +218,16 @@ fn only_listed_roles_make_a_server() {
 }
 
 #[test]
+fn default_roles_yield_to_access_rules() {
+    let may_write = |roles: Value| {
+        let user = check("i", "a", &[], json!({"sub": "s", "aud": "a", "berth": roles})).unwrap();
+        let grants = user.grants.under_rules(std::sync::Arc::new(["user".to_owned()].into()));
+        grants.allow(Role::Write, Target::Entity(&EntityKey::new("user", "s").unwrap()))
+    };
+    assert!(!may_write(json!([])) && may_write(json!(["write:user"])));
+}
+
+#[test]
 fn oversized_claims_refuse_the_token() {
     let token = json!({"sub": "s", "aud": "a", "groups": "g".repeat(12 * 1024)});
     assert!(check("i", "a", &[("email", "email")], token.clone()).unwrap().claims.is_empty());

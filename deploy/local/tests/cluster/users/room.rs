@@ -214,11 +214,42 @@ async fn only_admins_force_a_deletion() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn read_for_everybody_obeys_the_rules() {
+    let mut config = berth_gateway::Config::default();
+    config.auth.keys = vec![key("alice", &["use"]), key("server", &["write"])];
+    config.auth.anonymous_roles = vec!["read".to_owned()];
+    let nodes = TestCluster::nodes(1).kinds(kinds::all()).configure(|config| config.feed.kinds = vec!["*".to_owned()]);
+    let cluster = nodes.with_gateway_config(config).start().await;
+    let [anybody, server] = ["", "server"].map(|name| Caller(&cluster, name));
+    open_room(&cluster).await;
+    server.run("counter/a/add", json!({ "by": 1 })).await;
+
+    assert_eq!(anybody.get("counter/a").await["state"], server.get("counter/a").await["state"]);
+    assert_eq!(ids(&anybody.get("counter").await), ["a"]);
+    assert_eq!(server.status("GET room/a").await, 200);
+    for (request, status) in [
+        ("GET room/a", 404),
+        ("GET room/a?version=1", 404),
+        ("GET room/a/events", 404),
+        ("GET room", 403),
+        ("POST room/a/events", 401),
+        ("POST room/b/open", 401),
+        ("GET /v1/feed?kind=room", 401),
+        ("GET /v1/feed", 403),
+        ("GET /v1/feed?kind=counter", 200),
+    ] {
+        assert_eq!(anybody.status(request).await, status, "{request}");
+    }
+    let watched = anybody.watch(json!({ "kind": "room", "id": "a" })).await.messages(&cluster).await;
+    assert_eq!(watched[0]["version"], 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn roles_that_bypass_rules_are_reported() {
     let warnings = Warnings::of("bypass");
     let mut config = berth_gateway::Config::default();
     config.auth.keys = vec![key("server", &["write"])];
-    config.auth.anonymous_roles = ["use", "read:room", "read:counter"].map(str::to_owned).into();
+    config.auth.anonymous_roles = ["use", "write:room", "write:counter"].map(str::to_owned).into();
     let cluster = TestCluster::nodes(1).kinds(kinds::all()).with_gateway_config(config).start().await;
     cluster.pass(130).await;
     let warnings = warnings.take();
