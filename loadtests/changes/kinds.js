@@ -42,6 +42,7 @@ function define(change, before, after) {
     indexes: [{ name: "total", on: ["@tenant", "total"], with: ["peer"] }, ...(indexed ? [{ name: "own", on: ["@tenant", indexed] }] : [])],
     access: [allow.run(["record"], "new"), allow.run(["record", "read", "query"], "anyone"), allow.read("anyone")],
     shownState: Object.keys(shown),
+    shownPast: true,
     decide: {
       record: (_, data) => ({ events: Array.from({ length: data.times }, () => ({ type: "recorded", data })), reply: data }),
       finish: (_, data) => ({ events: [{ type: "finished", data }, ...(part.unique ? [] : [{ type: "granted" }])] }),

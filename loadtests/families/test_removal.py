@@ -92,7 +92,7 @@ def write_secrets(tracker: Tracker, issue: str) -> list[str]:
     paths += [f"{ISSUES}&where=labels[]:eq:{SECRET}&", f"{TOTALS}&where=title:has:{SECRET}&group=title&"]
     paths += [f"/v1/entities/org.issue.comment?where=@parent:eq:{issue}&include=state&"]
     levels = ("linearizable", "strict", "session", "stale", "stale", "stale")
-    of_owner = [f"/v1/entities/org.issue/{issue}?version={version}", f"/v1/entities/org.issue.comment?prefix={ORG}/&include=state"]
+    of_owner = [f"/v1/entities/org.issue.comment?prefix={ORG}/&include=state"]
     return [f"{path}consistency={level}" for path in paths for level in levels] + of_owner
 
 

@@ -75,7 +75,7 @@ function define(name, { state = {}, initial: own = {}, commands = {}, decide: fu
     },
     erasing: ["erase"],
     endpoints: ["provider"],
-    ...(rest.access && { shownState: ["notes"], shownEvents: ["spread"] }),
+    ...(rest.access && { shownState: ["notes"], shownEvents: ["spread"], shownPast: true }),
     ...(name.startsWith("org") && release.state_version > 0 && { stateVersion: release.state_version, migrate: replays ? "replay" : migrate }),
     ...rest,
   });

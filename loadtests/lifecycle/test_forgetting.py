@@ -80,6 +80,7 @@ define("site.login", {
   forgetAfter: "1m",
   access: [allow.run(["open"], "new"), allow.read({ in: "user" })],
   shownState: ["user"],
+  shownPast: true,
   indexes: [{ on: ["@tenant", "user"] }],
 });
 """

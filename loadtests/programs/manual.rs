@@ -69,7 +69,6 @@ impl Entity for Room {
     ];
     const SHOWN_STATE: &'static [&'static str] = &["owner", "members"];
     const SHOWN_EVENTS: &'static [&'static str] = &["joined"];
-    const SHOWN_PAST: bool = false;
     const INDEXES: &'static [Index] = &[Index::on(&["members[]", "@updated"])];
     type State = State;
     type Command = Command;

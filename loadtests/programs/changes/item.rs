@@ -120,6 +120,7 @@ impl<P: Part, const HAS_RETENTION: bool> Entity for Item<P, HAS_RETENTION> {
         Allow::read(Who::Anyone),
     ];
     const SHOWN_STATE: &'static [&'static str] = P::SHOWN;
+    const SHOWN_PAST: bool = true;
     type State = State<P>;
     type Command = Command<P::Input>;
     type Event = Event<P::Input>;

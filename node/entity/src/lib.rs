@@ -255,8 +255,8 @@ pub trait Entity: Send + Sync + 'static {
     const SHOWN_EVENTS: &'static [&'static str] = &[];
 
     /// Whether callers with the role `use` may read the shown fields of earlier states, by version, by time, or in the summaries of
-    /// a history. Set it to `false` unless every reader may see all values that those fields have ever had.
-    const SHOWN_PAST: bool = true;
+    /// a history. Set it to `true` only if every reader may see all values that those fields have ever had.
+    const SHOWN_PAST: bool = false;
 
     /// The value that each member of an entity shows to its readers, such as a cursor. It is never stored, and `decide` does not see
     /// it. Callers with the role `use` need [`Allow::signal`] to set one.

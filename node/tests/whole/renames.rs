@@ -172,10 +172,11 @@ async fn retries_outlive_their_commands_names() {
 #[tokio::test(start_paused = true)]
 async fn rollbacks_reveal_the_past_only_with_consent() {
     let shop = Shop::start(|_| {}).await;
+    let open = || order("", "shownPast: true");
+    shop.deploy(open()).await;
     shop.deploy(order("", "")).await;
-    shop.deploy(order("", "shownPast: false")).await;
-    shop.refuses(order("", ""), "--accept order/past").await;
-    shop.deploy(with(order("", ""), "accept", json!(["order/past"]))).await;
+    shop.refuses(open(), "--accept order/past").await;
+    shop.deploy(with(open(), "accept", json!(["order/past"]))).await;
 }
 
 #[tokio::test(start_paused = true)]

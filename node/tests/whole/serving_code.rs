@@ -189,7 +189,7 @@ async fn members_see_only_a_deleted_childs_tombstone() {
     let read_by = |who: &str| {
         with_notes(
             order("boss: t.optional(t.string())", ""),
-            &format!("access: [allow.read({who})], shownEvents: ['put']"),
+            &format!("access: [allow.read({who})], shownEvents: ['put'], shownPast: true"),
         )
     };
     let seen = async || {

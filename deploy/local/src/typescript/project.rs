@@ -108,7 +108,6 @@ pub(crate) fn check(CheckArguments { folder }: &CheckArguments, own: &Registry) 
     };
     let names: Vec<&str> = kinds.iter().filter(|kind| kind.script().is_some()).map(|kind| kind.name()).collect();
     ensure!(!names.is_empty(), "{} has no kinds", folder.display());
-    warn_of_shown_pasts(&kinds)?;
     if sources.is_ok_and(|sources| sources.settings.strict.is_none()) {
         eprintln!(
             "berth: the project is not strict, so a command can change a constant that all entities share. To switch, write {} \
@@ -125,22 +124,6 @@ pub(crate) fn check(CheckArguments { folder }: &CheckArguments, own: &Registry) 
     project.refresh().and_then(|()| project.write_types(&kinds))?;
     output::line(&format!("The kinds load, and their types are up to date: {}.", names.join(", ")))?;
     Ok(ExitCode::SUCCESS)
-}
-
-/// Names the kinds that hide events, but leave past states open to their users without saying so.
-fn warn_of_shown_pasts(kinds: &Registry) -> anyhow::Result<()> {
-    for kind in kinds.iter() {
-        let remedy = match kind.script() {
-            Some(script) if script.definition().shown_past.is_some() => continue,
-            Some(_) => "add shownPast: false, or shownPast: true if that is intended",
-            None => "set SHOWN_PAST to false, unless that is intended",
-        };
-        let description: serde_json::Value = serde_json::from_slice(kind.description())?;
-        if kind.access().is_some_and(|access| access.reveals_hidden_events(&description)) {
-            eprintln!("berth: the kind {} hides events, but its users can read its past states; {remedy}", kind.name());
-        }
-    }
-    Ok(())
 }
 
 fn example() -> anyhow::Result<Registry> {

@@ -15,7 +15,6 @@ export default kind({
   }),
   initial: free,
   indexes: [{ on: ["guest"] }],
-  shownPast: false, // End users cannot read earlier states.
 
   // Each command is a URL, such as POST /v1/entities/seat/a1/hold.
   commands: { hold: t.object({ guest }), buy: t.object({ guest }), expire: t.object({}) },

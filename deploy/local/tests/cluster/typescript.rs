@@ -167,23 +167,6 @@ async fn tests_have_the_time_limit_of_a_node() {
 }
 
 #[tokio::test]
-async fn a_check_names_an_open_past() {
-    let folder = tempfile::tempdir().unwrap();
-    let kinds = folder.path().join("kinds");
-    fs::create_dir(&kinds).unwrap();
-    let seat = include_str!("../../template/kinds/seat.ts").replace("import { kind", "import { allow, kind");
-    for (choice, warns) in
-        [("", true), ("shownPast: true,", false), ("shownEvents: ['held', 'sold', 'expired'],", false)]
-    {
-        let rules = format!("access: [allow.read('anyone')], shownState: ['guest'], {choice}");
-        fs::write(kinds.join("seat.ts"), seat.replace("shownPast: false,", &rules)).unwrap();
-        let mut process = berth(&["check", text(&kinds)], &[]);
-        assert_eq!(process.ended().await.code(), Some(0), "{}", process.errors());
-        assert_eq!(process.errors().contains("the kind seat hides events"), warns, "{choice}");
-    }
-}
-
-#[tokio::test]
 async fn random_failures_repeat_when_pasted() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("seat.ts"), include_str!("../../template/kinds/seat.ts")).unwrap();

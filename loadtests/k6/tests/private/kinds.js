@@ -9,6 +9,7 @@ const changing = {
   events: { changed: t.object({ members: t.array(t.string()) }) },
   evolve: { changed: ({ count, secret }, { members }) => ({ count: count + 1, secret: secret + 7, members }) },
   shownState: ["count", "members"],
+  shownPast: true,
 };
 const changed = (...members) => ({ events: [{ type: "changed", data: { members } }] });
 

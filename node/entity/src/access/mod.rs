@@ -278,13 +278,6 @@ impl Access {
     pub fn shows_past(&self) -> bool {
         self.shows_past
     }
-
-    /// True if past states show readers the effects of events that are hidden from them. `description` is that of the whole kind.
-    pub fn reveals_hidden_events(&self, description: &Value) -> bool {
-        let mut events = description["events"].as_object().into_iter().flatten();
-        let hides_events = events.any(|(name, _)| !self.names.events.contains(name));
-        hides_events && self.shows_past && !self.readers.is_nobody() && !self.names.state.is_empty()
-    }
 }
 
 fn check_rule(action: Action, rule: &Rule, description: &Value) -> Result<(), Error> {

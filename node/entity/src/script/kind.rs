@@ -101,7 +101,7 @@ impl ScriptKind {
             rules: &definition.rules(),
             shown_state: interned::texts(&definition.shown_state),
             shown_events: interned::texts(&definition.shown_events),
-            shown_past: definition.shown_past.unwrap_or(true),
+            shown_past: definition.shown_past.unwrap_or(false),
         };
         let versioned =
             |access: Access| access.of_version(definition.state_version, &definition.shown_earlier, &description);

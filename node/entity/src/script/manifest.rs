@@ -49,7 +49,7 @@ pub struct Definition {
     /// ever had `due`. Deployments before cluster version 20 lack it, so an upgrade of Berth changes no timer.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub renews_timers: bool,
-    /// True if its deployment is that of a [strict project](super::STRICT_MODULE).
+    /// True if its deployment is [strict](super::STRICT_MODULE).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_strict: bool,
     /// The place of the call of `kind`.
@@ -79,9 +79,9 @@ pub struct Definition {
     pub(super) access: Vec<Rule>,
     pub(super) shown_state: Vec<String>,
     pub(super) shown_events: Vec<String>,
-    /// `None` if the kind does not say, which shows the past.
+    /// `None` if the kind does not say, which hides the past. Release 0.7.0 shows it then, so a `false` must be stored.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub shown_past: Option<bool>,
+    pub(super) shown_past: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) presence: Option<Value>,
     #[serde(skip_serializing_if = "Map::is_empty")]

@@ -71,7 +71,10 @@ pub enum Error {
     NoView,
     #[error("the history up to that point is too long to replay within the deadline")]
     Late,
-    #[error("this kind shows its users only the present state; an earlier one needs the role read")]
+    #[error(
+        "this kind shows its users only the present state; an earlier one needs the role read, unless the kind sets \
+         shownPast or SHOWN_PAST to true"
+    )]
     PastHidden,
     #[error(
         "the access rules or an expiry need the state of an entity of the kind {0}, which is being migrated; try again"

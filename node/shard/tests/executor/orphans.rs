@@ -59,6 +59,7 @@ impl<const DEPTH: usize> Entity for Part<DEPTH> {
         _ => &[Allow::read(Who::In("owner"))],
     };
     const SHOWN_EVENTS: &'static [&'static str] = &["grown"];
+    const SHOWN_PAST: bool = true;
     type State = State;
     type Command = Command;
     type Event = Event;

@@ -49,6 +49,7 @@ kind({
   initial: { by: "", text: "", number: 0, place: 0 },
   access: [allow.run(["write"], "new", OF_CLUB), allow.run(["lift"], OF_CLUB), allow.read(OF_CLUB)],
   shownState: ["by", "text", "number", "place"],
+  shownPast: true,
   indexes: [{ on: ["@parent", "number"] }, { on: ["@parent", "place"] }],
   commands: { write: t.object({ text: t.string({ maxLength: TEXT_LENGTH_MAX }) }), lift: t.object({ place: t.integer() }) },
   events: { set: post },

@@ -67,8 +67,6 @@ impl Entity for Seat {
     const REJECTIONS: &'static [&'static str] = Refusal::CODES;
     /// Clients cannot send these commands.
     const INTERNAL: &'static [&'static str] = &["expire"];
-    /// End users cannot read earlier states.
-    const SHOWN_PAST: bool = false;
     type State = State;
     type Command = Command;
     type Event = Event;

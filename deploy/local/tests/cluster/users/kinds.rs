@@ -74,6 +74,7 @@ impl<const SORT: usize> Entity for Ruled<SORT> {
     const ACCESS: &'static [Allow] = [ROOM, BOARD, PROFILE][SORT];
     const SHOWN_STATE: &'static [&'static str] = &["owner", "members", "topic"];
     const SHOWN_EVENTS: &'static [&'static str] = &["joined", "said"];
+    const SHOWN_PAST: bool = true;
     const INDEXES: &'static [Index] = &[
         Index::on(&["members[]", "@updated"]).with(&["topic"]),
         Index::on(&["owner", "doorCode"]),

@@ -19,7 +19,7 @@ use super::{Caller, cluster, key};
 const DELTA: &str = "(\u{fffd}/\u{fffd}";
 /// Its migration fails for an entity whose topic is `broken`.
 const MASKING: &str = r#"stateVersion: 1, shownState: ["owner", "topic", "doorCode"], shownEvents: ["said", "coded"],
-    migrate: (old) => (old.topic === "broken" ? null : { ...old, doorCode: old.doorCode.slice(-2) })"#;
+    shownPast: true, migrate: (old) => (old.topic === "broken" ? null : { ...old, doorCode: old.doorCode.slice(-2) })"#;
 
 /// Deploys the kind `card`. `more` may replace members.
 async fn deploy(cluster: &TestCluster, more: &str) {
@@ -79,7 +79,7 @@ async fn types(caller: Caller<'_>, entity: &str) -> Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hidden_past_shows_on_no_route() {
+async fn an_undeclared_past_shows_on_no_route() {
     let cluster = planted().await;
     let (bob, server) = (Caller(&cluster, "bob"), Caller(&cluster, "server"));
     for id in ["a", "b"] {
@@ -87,11 +87,11 @@ async fn a_hidden_past_shows_on_no_route() {
     }
     let shown = r#"shownState: ["owner", "topic", "doorCode"]"#;
     let retry = async || request(bob, "POST card/a/say AGAIN".to_owned(), r#"{"text":"hi"}"#.into()).await.1;
-    deploy(&cluster, shown).await;
+    deploy(&cluster, &format!("{shown}, shownPast: true")).await;
     assert_eq!(bob.get("card/a?version=1").await["state"]["doorCode"], HIDDEN);
     assert!(retry().await.contains(HIDDEN));
 
-    deploy(&cluster, &format!("{shown}, shownPast: false")).await;
+    deploy(&cluster, shown).await;
     assert_eq!(bob.get("card/a").await["state"]["doorCode"], "redacted");
     assert_eq!(bob.status("GET card/a?version=1").await, 403);
     assert_eq!(server.get("card/a?version=1").await["state"]["doorCode"], HIDDEN);
@@ -160,6 +160,7 @@ impl<const RELEASE: u32> Entity for Safe<RELEASE> {
     const RETENTION: Retention = Retention::Last(2);
     const ACCESS: &'static [Allow] = &[Allow::read(Anyone)];
     const SHOWN_STATE: &'static [&'static str] = if RELEASE == 0 { &[] } else { &["code"] };
+    const SHOWN_PAST: bool = true;
     type State = Kept;
     type Command = Command;
     type Event = Event;

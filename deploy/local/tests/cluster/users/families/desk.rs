@@ -24,7 +24,7 @@ const DESK: &str = r#"import { allow, kind, reject, t } from "berth";
         evolve: { founded(it) { it.admins = ["key:alice"]; it.guests = ["key:bob"]; }, added(it, { by }) { it.quota += by; } },
         /*co*/ });
     kind({ name: "co.ticket", state: t.object({ text: t.string(), at: t.integer(), next: t.ref("co.ticket") }),
-        initial: { text: "", at: 0, next: "" }, shownState: ["text", "next"], shownEvents: ["said"],
+        initial: { text: "", at: 0, next: "" }, shownState: ["text", "next"], shownEvents: ["said"], shownPast: true,
         access: [allow.read(STAFF), allow.run(["say", "purge"], STAFF)], erasing: ["purge"],
         indexes: [{ on: ["@tenant"], with: ["next"] }],
         commands: { say: text, remind: t.object({ count: t.integer() }), set: none, ring: none, purge: none },
@@ -125,7 +125,9 @@ async fn a_migration_of_the_parent_changes_no_reader() {
 async fn rules_on_own_fields_see_only_migrated_states() {
     const RULES: &str = r#"access: [allow.run(["purge", "redeem"]"#;
     let read_by = |field: &str| {
-        format!(r#"shownState: ["quota"], access: [allow.read({{ in: "{field}" }}), allow.run(["purge", "redeem"]"#)
+        format!(
+            r#"shownState: ["quota"], shownPast: true, access: [allow.read({{ in: "{field}" }}), allow.run(["purge", "redeem"]"#
+        )
     };
     let cluster = started().await;
     deploy(&cluster, &[(RULES, read_by("admins").as_str())]).await;

@@ -71,6 +71,7 @@ impl<const SORT: usize> Entity for Relative<SORT> {
     };
     const SHOWN_STATE: &'static [&'static str] = &["topic", "labels", "links", "safe"];
     const SHOWN_EVENTS: &'static [&'static str] = &["said"];
+    const SHOWN_PAST: bool = true;
     const INDEXES: &'static [Index] = match SORT {
         0 | 3 => &[],
         4 => &[Index::on(&["email"]).with(&["topic"])],
