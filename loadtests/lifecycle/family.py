@@ -114,7 +114,8 @@ class Family:
             return world.state(*clerk)["answers"]
         client = {"user": world.user("member"), "force": world.user("operator")}.get(route, world)
         if route == "run":
-            status, answer = client.call("POST", f"{self.ledger.path}/run", {"commands": [entity.message(removal.verb, body)]})
+            command = entity.message(removal.verb, body) | {"ifExists": False}
+            status, answer = client.call("POST", f"{self.ledger.path}/run", {"commands": [command]})
         elif removal.is_command:
             status, answer = client.call("POST", f"{entity.path}/erase", body)
         else:

@@ -138,7 +138,7 @@ impl<const PLACE: usize> Entity for Kind<PLACE> {
                 commands.iter().map(|command| message(kind, command)).fold(change(state), Decision::send)
             }
             Command::Run { kind, command } => {
-                context.run(message(kind, command));
+                context.run(message(kind, command).even_if_deleted());
                 change(state)
             }
         })

@@ -41,8 +41,8 @@ pub struct Message {
     #[doc(hidden)]
     pub tag: Option<Value>,
     pub(crate) is_checked: bool,
-    /// True if a script has written `ifExists: false`. Only the warnings of the test kit depend on it.
-    pub(crate) may_create: bool,
+    /// True for [`Self::even_if_deleted`], and if a script has written `ifExists: false`.
+    pub(crate) even_if_deleted: bool,
     /// Set if the sender's script knows that a library such as zod would refuse the body.
     pub(crate) refusal: Option<Box<str>>,
     pub(crate) body_json: Written,
@@ -103,7 +103,7 @@ impl Message {
             if_exists: false,
             tag,
             is_checked: true,
-            may_create: false,
+            even_if_deleted: false,
             refusal: None,
             body_json,
             tag_json,
@@ -167,7 +167,14 @@ impl Message {
     /// Runs the command only if the entity exists. The answer is otherwise a rejection, `not-found`.
     #[must_use]
     pub fn if_exists(self) -> Self {
-        Self { if_exists: true, ..self }
+        Self { if_exists: true, even_if_deleted: false, ..self }
+    }
+
+    /// Lets [`run`](crate::Context::run) reach a deleted relative, with a command that does nothing but
+    /// [erase](crate::Decision::erase) it. For a message, it only tells tests that reviving an expired receiver is intended.
+    #[must_use]
+    pub fn even_if_deleted(self) -> Self {
+        Self { if_exists: false, even_if_deleted: true, ..self }
     }
 
     /// Sends the message even if the receiver's kind refuses its body. Its [answer](Self::answer) is then the rejection

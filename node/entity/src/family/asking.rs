@@ -50,6 +50,8 @@ pub(crate) struct Run {
     /// JSON.
     pub(crate) body: String,
     pub(crate) if_exists: bool,
+    /// True if an erasing command may run on a deleted relative.
+    pub(crate) even_if_deleted: bool,
     /// True for `try_run`.
     pub(crate) is_tried: bool,
 }
@@ -124,7 +126,8 @@ impl<'a> Context<'a> {
     /// rejects its command, this call does not return, and the whole command is rejected with the same code.
     ///
     /// The receiver sees an ordinary [message](Message) from this entity: it may run an internal command, and no rule is checked.
-    /// Of the message's options, only [`if_exists`](Message::if_exists) is allowed.
+    /// Of the message's options, only [`if_exists`](Message::if_exists) and [`even_if_deleted`](Message::even_if_deleted) are
+    /// allowed.
     ///
     /// The call may unwind `decide`, which then begins again. So hold no lock across it.
     ///
@@ -209,8 +212,8 @@ pub(super) fn answering<T>(driver: &mut dyn FnMut(&Ask) -> Option<Found>, decide
 fn run(message: Message, is_tried: bool) -> Bytes {
     let is_plain = message.answer.is_none() && message.at.is_none() && message.tag.is_none() && message.is_checked;
     let body = message.body_json();
-    let Message { kind, id, command, if_exists, .. } = message;
-    let ask = Ask::Run(Run { kind, id, command, body, if_exists, is_tried });
+    let Message { kind, id, command, if_exists, even_if_deleted, .. } = message;
+    let ask = Ask::Run(Run { kind, id, command, body, if_exists, even_if_deleted, is_tried });
     let mistake = "run returns the reply at once, so its message cannot have answer, tag, at or unchecked";
     match answer(if is_plain { Ok(ask) } else { Err(mistake) }) {
         Found::Reply(json) => json,

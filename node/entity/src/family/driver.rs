@@ -29,6 +29,8 @@ use crate::script::{Cause, Failure, Host, Migrate, ScriptKind, shown_slice};
 use crate::{Context, EntityKey, Registry, Timestamp, call};
 
 const STATES: &str = "the bytes of the states used by a command";
+const DELETED_RELATIVE_DETAIL: &str = "the command needs a relative that is deleted; if it is meant to erase that one all the same, \
+                                       its run needs ifExists: false, or even_if_deleted() in Rust";
 
 /// Decides a command with all that it runs, reads and queries.
 pub fn decide(deciding: Deciding<'_>, source: &mut dyn Source) -> Result<Group, Halt> {
@@ -261,7 +263,7 @@ impl Driver<'_> {
     }
 
     fn run_at(&mut self, asker: &Attempt<'_>, place: usize, run: &Run) -> Result<Bytes, End> {
-        let Run { command: name, body, if_exists, .. } = run;
+        let Run { command: name, body, if_exists, even_if_deleted, .. } = run;
         let kind = self.entries[place].kind.clone();
         let (sender, receiver) = (asker.kind.name(), kind.name());
         if self.deciding.contains(&place) {
@@ -282,7 +284,7 @@ impl Driver<'_> {
         let (seed, principal) = origin_of_run(self.seed, self.asks, asker.context.key);
         let (key, ambient) = (self.entries[place].key.clone(), Ambient::new(seed));
         match self.admit(place, *if_exists) {
-            Err(End::Rejected(refusal, by)) if !*if_exists && may_erase(&*kind, &command) => {
+            Err(End::Rejected(refusal, by)) if *even_if_deleted && may_erase(&*kind, &command) => {
                 return match self.decide_on_last_state(place, (&command, &principal), ambient)? {
                     OnLastState::Erases(erasure) => {
                         let reply = erasure.reply.clone();
@@ -292,6 +294,9 @@ impl Driver<'_> {
                     OnLastState::DoesMore => Err(End::rejected(refusal.reason, DOES_MORE_DETAIL.to_owned())),
                     OnLastState::Refused => Err(End::Rejected(refusal, by)),
                 };
+            }
+            Err(End::Rejected(refusal, _)) if self.is_erasable(place) && !*if_exists && may_erase(&*kind, &command) => {
+                return Err(End::rejected(refusal.reason, DELETED_RELATIVE_DETAIL.to_owned()));
             }
             admitted => admitted?,
         }
@@ -325,6 +330,11 @@ impl Driver<'_> {
             Life::Sweeping => Err(End::Halt(Halt::Sweeping)),
             life => retired(self.registry, &*entry.kind, life).map_or(Ok(()), |it| Err(End::Rejected(it, None))),
         }
+    }
+
+    /// True if an entity still has data to erase.
+    fn is_erasable(&self, place: usize) -> bool {
+        matches!(self.entries[place].life(), Life::Exists | Life::Deleted)
     }
 
     /// Decides an erasing command of a deleted entity.

@@ -56,8 +56,7 @@ pub(super) struct Asks {
     command: Option<String>,
     #[serde(default = "empty_body")]
     body: Box<RawValue>,
-    #[serde(default)]
-    if_exists: bool,
+    if_exists: Option<bool>,
     #[serde(default)]
     is_tried: bool,
     query: Option<Queried>,
@@ -198,7 +197,8 @@ impl Asks {
         }
         let Some(command) = command else { return Ok(Ask::Read { kind, id }) };
         let body = strip((&kind, &command), body.get()).unwrap_or_else(|| body.get().to_owned());
-        Ok(Ask::Run(Run { kind, id, command, body, if_exists, is_tried }))
+        let even_if_deleted = if_exists == Some(false);
+        Ok(Ask::Run(Run { kind, id, command, body, if_exists: if_exists == Some(true), even_if_deleted, is_tried }))
     }
 }
 
@@ -215,7 +215,7 @@ impl Sent {
             answer,
             at: at.map(Millis::time),
             if_exists: if_exists == Some(true),
-            may_create: if_exists == Some(false),
+            even_if_deleted: if_exists == Some(false),
             tag_json: written(tag.as_deref()),
             tag: tag.map(|tag| serde_json::from_str(tag.get())).transpose()?,
             is_checked: !unchecked,

@@ -55,7 +55,11 @@ impl Runner {
 
 fn warn(kinds: &Registry, sender: &dyn Kind, message: &Message, now: Timestamp) {
     let Message { kind, command, .. } = message;
-    if message.if_exists || message.may_create || !settle(kind, command) || revives(kinds, message, now) != Some(true) {
+    if message.if_exists
+        || message.even_if_deleted
+        || !settle(kind, command)
+        || revives(kinds, message, now) != Some(true)
+    {
         return;
     }
 
@@ -87,7 +91,7 @@ fn revives(kinds: &Registry, message: &Message, now: Timestamp) -> Option<bool> 
 fn sentence(kind: &str, command: &str, is_script: bool) -> String {
     let remedy = match is_script {
         true => "add `ifExists: true`, or `ifExists: false` if it is meant to create its receiver",
-        false => "send it with `.if_exists()`, unless it is meant to create its receiver",
+        false => "send it with `.if_exists()`, or with `.even_if_deleted()` if it is meant to create its receiver",
     };
     format!("the message {command} would bring an expired {kind} back without an expiry; {remedy}")
 }

@@ -233,6 +233,25 @@ fn a_declared_command_erases() {
 }
 
 #[test]
+fn runs_reach_deleted_relatives_only_on_request() {
+    let decide = "(_, { n }, { run }) => {
+        if (n === 'withdraw') return { ...set(1), delete: true };
+        if (n === 'use') return { erase: true };
+        run({ kind: 'a.b', id: 'x/2', command: 'go', body: { n: n.step }, ifExists: n.ifExists });
+        return set(1);
+    }";
+    let mut session = child(&crate::host(PATIENT), decide, "erasing: ['go']");
+    let mut refusal = |n: Value| go(&mut session, json!({ "n": n })).unwrap()["refusals"][0].take();
+    assert!(refusal(json!({ "step": "withdraw" })).is_null());
+
+    let plain = refusal(json!({ "step": "use" }));
+    assert!(plain["code"] == "id-retired" && plain.to_string().contains("ifExists: false"), "{plain}");
+    assert_eq!(refusal(json!({ "step": "use", "ifExists": true }))["code"], "not-found");
+    assert!(refusal(json!({ "step": "use", "ifExists": false })).is_null());
+    assert!(refusal(json!({ "step": "withdraw" })).is_null(), "the erasure has freed the id");
+}
+
+#[test]
 fn deployments_keep_families_whole() {
     let (host, whole) = (crate::host(PATIENT), modules(&family("() => set(1)", "")));
     let first = Manifest::compute(&host, &whole, &Registry::new(), None, &[]).unwrap();

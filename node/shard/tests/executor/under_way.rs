@@ -55,6 +55,8 @@ enum Command {
     Run {
         id: String,
         command: String,
+        #[serde(default)]
+        even_if_deleted: bool,
     },
     Send {
         id: String,
@@ -103,8 +105,8 @@ impl<const DEPTH: usize> Entity for Level<DEPTH> {
             Command::Close => Decision::no_change().delete(),
             Command::Forget => Decision::no_change().erase(),
             Command::Purge => Decision::no_change().erase().call(Call::get("pay", "/purge")),
-            Command::Run { id, command } => {
-                context.run(to(id, command));
+            Command::Run { id, command, even_if_deleted } => {
+                context.run(if *even_if_deleted { to(id, command).even_if_deleted() } else { to(id, command) });
                 set(state)
             }
             Command::Send { id, command } => set(state).send(to(id, command)),
@@ -265,12 +267,17 @@ async fn every_sender_erases_a_deleted_child() {
                 matches!(stage.run(ask("c/p/i", "purge")).await, Answered::Refused { .. }),
                 "it does more than erase"
             );
+            let run =
+                |even_if_deleted| json!({ "id": "c/p/i", "command": "forget", "even_if_deleted": even_if_deleted });
+            let [plain, explicit] = [false, true].map(|even_if_deleted| run(even_if_deleted).to_string());
+            let code = if deleted == "c/p" { "not-found" } else { "id-retired" };
+            assert_eq!(stage.run(Ask::new("clinic", "c", "run", &plain)).await, Answered::rejected(code));
             assert!(!is_erased(&stage, "c/p/i").await);
             match sender {
                 "user" => drop(run_as(&stage, "ann", ask("c/p/i", "forget")).await),
                 "server" => drop(stage.run(ask("c/p/i", "forget")).await),
                 "message" => deliver(&stage, "c/p/i", &["forget"]).await,
-                _ => drop(stage.run(Ask::new("clinic", "c", "run", r#"{"id":"c/p/i","command":"forget"}"#)).await),
+                _ => drop(stage.run(Ask::new("clinic", "c", "run", &explicit)).await),
             }
             assert!(is_erased(&stage, "c/p/i").await, "{sender}, after the deletion of {deleted}");
         }
@@ -389,10 +396,12 @@ fn a_world_parks_results_and_asks_waiting_descendants() {
 #[test]
 fn a_world_lets_every_sender_erase_a_deleted_child() {
     let forget: Value = json!({ "id": "c/p/i", "command": "forget" });
+    let explicit = json!({ "id": "c/p/i", "command": "forget", "even_if_deleted": true });
     for (to, command, body) in
-        [(INVOICE, "forget", json!({})), (PATIENT, "run", forget.clone()), (PATIENT, "send", forget)]
+        [(INVOICE, "forget", json!({})), (PATIENT, "run", explicit), (PATIENT, "send", forget.clone())]
     {
         let world = world().when_deleted(INVOICE).when(INVOICE, "purge", json!({})).then_rejected("id-retired");
+        let world = world.when(PATIENT, "run", forget.clone()).then_rejected("id-retired");
         world.when(to, command, body).when_all_messages_arrive().when(INVOICE, "open", json!({})).then_accepted();
     }
 }
