@@ -23,6 +23,19 @@
               value: {{ include "berth.commandPrefix" (dict "root" . "namespace" "$(POD_NAMESPACE)") | quote }}
             {{- include "berth.authVariables" (dict "table" "BERTH_AUTH" "where" "auth" "auth" .Values.auth "extraEnv" $gateways.extraEnv "file" "keys.toml") | trim | nindent 12 }}
             {{- with include "berth.mcpVariables" . | trim }}{{ . | nindent 12 }}{{ end }}
+            {{- /* Without credentials, browsers may use only listed names. The list takes no wildcards. */}}
+            {{- if and (eq .Values.auth.mode "off") (not (hasKey $settings "allowed_hosts")) (not (hasKey $given "BERTH_ALLOWED_HOSTS")) }}
+            {{- $hosts := list }}
+            {{- range $route, $field := dict "ingress" "hosts" "httpRoute" "hostnames" }}
+            {{- with get $.Values $route }}{{ if .enabled }}{{ range get . $field | default list | compact }}
+            {{- if not (contains "*" .) }}{{ $hosts = append $hosts . }}{{ end }}
+            {{- end }}{{ end }}{{ end }}
+            {{- end }}
+            {{- with $hosts }}
+            - name: BERTH_ALLOWED_HOSTS
+              value: {{ uniq . | toJson | quote }}
+            {{- end }}
+            {{- end }}
             {{- with include "berth.pathPrefix" . }}
             - name: BERTH_PATH_PREFIX
               value: {{ . }}

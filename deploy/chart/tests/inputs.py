@@ -178,6 +178,16 @@ def only_nodes_get_the_secrets_of_endpoints(helm: str) -> None:
     refused(helm, "endpoints: {pay: {url: 'https://pay.test', headers: {authorization: 'Bearer k'}}}", "authorization")
 
 
+def open_gateways_allow_the_hosts_of_their_routes(helm: str) -> None:
+    def allowed(values: str) -> str | None:
+        ingress = "ingress: {enabled: true, hosts: [api.shop.test, '*.shop.test']}"
+        return Rendered(helm, f"{ingress}\n{values}").variables("gateways").get("BERTH_ALLOWED_HOSTS")
+
+    assert allowed("auth: {mode: 'off'}") == '["api.shop.test"]'
+    assert allowed("auth: {mode: 'off'}\ngateways: {settings: {allowed_hosts: [own.test]}}") == '["own.test"]'
+    assert allowed("") is None
+
+
 def applications_get_settings_and_claims(helm: str) -> None:
     key = f"{{name: staff, hash: '{DIGEST}', roles: [use], claims: {{roles: [staff]}}}}"
     jwt = "{issuer: 'https://id.test', audience: shop, default_roles: [use], claims: {roles: realm_access.roles}}"
@@ -470,6 +480,7 @@ CHECKS = [
     a_copy_is_declared_to_the_nodes,
     only_a_successor_is_not_held,
     only_nodes_get_the_secrets_of_endpoints,
+    open_gateways_allow_the_hosts_of_their_routes,
     applications_get_settings_and_claims,
     tokens_need_no_mode,
     usual_spellings_are_accepted,

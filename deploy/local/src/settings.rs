@@ -95,7 +95,7 @@ impl Settings {
         }
         gateway.cors_origins.extend(arguments.cors_origin.iter().cloned());
         gateway.allowed_hosts.extend(arguments.allowed_host.iter().cloned());
-        // With an empty list, the gateway would check nothing.
+        // A developer's settings may give anonymous callers roles, so ports with credentials are checked too.
         gateway.allowed_hosts.push("localhost".to_owned());
         gateway.allowed_hosts.extend(Listen(arguments.listen).host());
         self.validate()?;

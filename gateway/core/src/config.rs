@@ -73,7 +73,7 @@ pub struct Config {
     pub drain_timeout: HumanDuration,
     /// Origins whose pages may call from a browser (CORS).
     pub cors_origins: Vec<String>,
-    /// Names under which browsers may reach the gateway, besides those of loopback. Empty: any.
+    /// Names under which browsers may reach the gateway, besides those of loopback. Empty: any, on a port with credentials.
     pub allowed_hosts: Vec<String>,
     /// Request quota of each caller.
     pub rate_limit: RateLimitConfig,

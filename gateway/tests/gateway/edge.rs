@@ -113,7 +113,11 @@ async fn a_page_that_may_not_call_changes_nothing() {
 async fn browsers_must_use_an_allowed_host_name() {
     let browser = ("user-agent", "Mozilla/5.0 (X11; Linux x86_64)");
     for (allowed, host, is_refused) in [
-        (&[][..], "rebound.test:8080", false),
+        (&[][..], "rebound.test:8080", true),
+        (&[], "192.0.2.7.rebound.test", true),
+        (&[], "localhost:8080", false),
+        (&[], "192.0.2.7:8080", false),
+        (&[], "[2001:db8::7]:8080", false),
         (&["*"], "rebound.test:8080", false),
         (&["Shop.test"], "rebound.test:8080", true),
         (&["Shop.test"], "localhost.rebound.test", true),
@@ -137,4 +141,16 @@ async fn browsers_must_use_an_allowed_host_name() {
             assert_eq!(ask(&seams, method, port, path, &[("host", host)], "").await.status, 200, "no browser");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn ports_with_credentials_take_any_host() {
+    let seams = Seams::simulated(1);
+    let keys = vec![crate::auth::key("page", crate::auth::READER, "read")];
+    let config = Config { auth: berth_shared::auth::Config { keys, ..Default::default() }, ..Config::default() };
+    let (_node, _gateway) = node_and_gateway(&seams, config).await;
+    let headers = [("host", "shop.test"), ("user-agent", "Mozilla/5.0"), ("authorization", "Bearer reader-key")];
+
+    assert_eq!(ask(&seams, "GET", PUBLIC, ALICE, &headers, "").await.status, 200);
+    assert_eq!(ask(&seams, "GET", crate::ADMIN, "/metrics", &headers, "").await.status, 403, "that port is open");
 }

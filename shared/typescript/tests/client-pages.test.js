@@ -65,7 +65,7 @@ test("berth refuses pages under foreign host names", async (context) => {
     ["rebound.test:8090", `${local.admin}/v1/cluster/split`, 403],
     ["shop.test:8080", named.url + add, 200],
     ["localhost:8080", local.url + add, 200],
-    ["rebound.test:8080", separate.url + add, 200],
+    ["rebound.test:8080", separate.url + add, 403],
     ["rebound.test:7490", `${separate.nodes[0].admin}/drain`, 403],
   ]) assert.equal(await postAs(host, url), status, `${host} at ${url}`);
 });

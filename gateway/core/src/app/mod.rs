@@ -252,10 +252,10 @@ fn admin_state(
         started_seconds: seams.clock.wall_micros() / 1_000_000,
         metrics: metrics.registry().clone(),
         connections,
+        hosts: Hosts::new(&config.allowed_hosts, guards.admin.is_off()),
         guard: guards.admin,
         public_guard: guards.public,
         diagnosis,
-        hosts: Hosts::new(&config.allowed_hosts),
         metrics_open: config.admin_metrics_open,
         is_exposed: !is_loopback(&config.admin_listen),
         deployments: deployments.clone(),
@@ -273,9 +273,9 @@ fn api(config: &Config, operations: Arc<Operations<Connections>>) -> Arc<Api<Con
     let (help, count) = ("Different entities that sockets have joined for presence.", operations.presences.counter());
     operations.metrics.registry().observed_gauge("berth_gateway_joined_entities", help, &[], count);
     Arc::new(Api {
+        hosts: Hosts::new(&config.allowed_hosts, operations.guard.is_off()),
         operations,
         origins: Origins::new(&config.origins()),
-        hosts: Hosts::new(&config.allowed_hosts),
         openapi: OpenApi::default(),
         cloud_events: config.cloud_events.clone(),
     })

@@ -106,7 +106,7 @@ impl Mcp {
             guard: operations.guard.for_audience(url),
             oauth: OAuth::new(&config.auth, url, &config.mcp.scopes),
             origins: config.origins(),
-            hosts: Hosts::new(&config.allowed_hosts),
+            hosts: Hosts::new(&config.allowed_hosts, operations.guard.is_off()),
             config: config.mcp.clone(),
             warnings: Warnings::default(),
             kinds: bodies::Cache::default(),
