@@ -57,8 +57,8 @@ pub(crate) struct Arguments {
     /// table "gateway", and the program's own in the table "app".
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// IP address of the REST API, the admin port and the page, such as 0.0.0.0 in a container. Whoever reaches them needs no
-    /// credential, unless --config sets some.
+    /// IP address of the REST API, the admin port and the page, such as 0.0.0.0 in a container. Beyond loopback, requests need
+    /// a key, unless --config sets other credentials. It is BERTH_TOKEN, or else a new one, which is printed.
     #[arg(long, value_name = "ADDRESS", default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST), value_parser = ip_address)]
     pub(crate) listen: IpAddr,
     /// Port of the REST API; 0 picks a free port.

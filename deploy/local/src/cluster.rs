@@ -23,6 +23,7 @@ use berth_shared::views::report::ReplicaReport;
 use futures_util::future::{join_all, select_all};
 use tokio_util::sync::CancellationToken;
 
+use crate::access_key::AccessKey;
 use crate::arguments::Arguments;
 use crate::listen::{self, Listen};
 use crate::nearby::{self, Addresses, Note};
@@ -58,6 +59,8 @@ pub(crate) struct Options {
     pub(crate) kinds: Registry,
     pub(crate) settings: Settings,
     pub(crate) additions: Option<Additions>,
+    /// Set if a port has got its only credential from this program.
+    pub(crate) key: Option<AccessKey>,
 }
 
 impl Options {
@@ -74,6 +77,7 @@ impl Options {
             kinds,
             settings,
             additions: None,
+            key: None,
         }
     }
 
@@ -90,7 +94,26 @@ impl Options {
             kinds,
             settings,
             additions: None,
+            key: None,
         }
+    }
+
+    /// Closes the gateway's ports with a key if they would be open to other machines.
+    pub(crate) fn require_key(&mut self, data: &Path) -> anyhow::Result<()> {
+        self.key = AccessKey::require(self.listen, &mut self.settings.gateway, data)?;
+        Ok(())
+    }
+
+    /// Call it once the data folder exists.
+    pub(crate) fn save_key(&self, data: &Path) {
+        if let Some(Err(error)) = self.key.as_ref().map(|key| key.save(data)) {
+            self.warn(&format!("cannot store the key in {}, so the next start makes another: {error}", data.display()));
+        }
+    }
+
+    /// The key, if the REST API needs it.
+    pub(crate) fn public_key(&self) -> Option<&AccessKey> {
+        self.key.as_ref().filter(|key| key.closes_public_port)
     }
 
     /// Keeps the commands in the project's folder from other clusters while this one starts. Fails if it already runs.
@@ -250,8 +273,9 @@ impl Cluster {
     pub(crate) fn greeting(&self, options: &Options, data: &Path, is_temporary: bool, page: Option<&str>) -> String {
         let node = &options.settings.node;
         let url = self.url(options);
-        let page =
-            page.map(|address| format!("  page      http://{}\n", listen::reachable(address))).unwrap_or_default();
+        let fragment = options.public_key().map(|key| format!("/#key={}", key.in_shell())).unwrap_or_default();
+        let page = page.map(|address| format!("  page      http://{}{fragment}\n", listen::reachable(address)));
+        let page = page.unwrap_or_default();
         let admin = self.admin_url(options);
         let nodes: Vec<_> =
             self.nodes.handles().map(|handle| url_of(&node.admin_tls, handle.admin_address())).collect();
@@ -272,7 +296,7 @@ impl Cluster {
   kinds     {kinds}
   admin     {admin} (gateway: /livez /readyz /metrics; nodes below)
             {nodes}
-  data      {data}{lifetime}
+  data      {data}{lifetime}{key}
 
 Try:
   {examples}
@@ -284,8 +308,9 @@ Try:
             console = self.gateway.console_url(),
             docs = self.gateway.docs_url(),
             mcp = self.gateway.mcp_url().map(|url| format!("\n  MCP       {url}")).unwrap_or_default(),
+            key = options.key.as_ref().map(|key| key.describe(data)).unwrap_or_default(),
             data = data.display(),
-            examples = examples(kinds, &url),
+            examples = examples(kinds, &url, options.public_key()),
         )
     }
 
@@ -317,14 +342,17 @@ fn names(kinds: &Registry, runs_scripts: bool) -> String {
 }
 
 /// Commands that work with these kinds.
-fn examples(kinds: &Registry, url: &str) -> String {
+fn examples(kinds: &Registry, url: &str, key: Option<&AccessKey>) -> String {
+    let header = key.map(|key| format!(" -H \"authorization: Bearer {}\"", key.in_shell())).unwrap_or_default();
     // A program may have its own kind named `counter`, with other commands.
     let body = r#"{"by":1}"#;
     if kinds.get("counter").is_none_or(|counter| counter.decode("add", body.as_bytes()).is_err()) {
-        return format!("curl {url}/v1/kinds");
+        return format!("curl{header} {url}/v1/kinds");
     }
     let entity = format!("{url}/v1/entities/counter/visits");
-    format!("curl -X POST {entity}/add -H 'content-type: application/json' -d '{body}'\n  curl {entity}")
+    format!(
+        "curl{header} -X POST {entity}/add -H 'content-type: application/json' -d '{body}'\n  curl{header} {entity}"
+    )
 }
 
 /// Starts the gateway and waits until it knows the owners of all shards and all nodes are ready. `None` if given up before.
@@ -343,8 +371,9 @@ async fn start_gateway(
         connections_max: open_files::connections(given.connections_max, open_files_max),
         ..given
     };
-    let warnings = config.warnings().into_iter().chain(options.listen.warning(&config));
-    warnings.for_each(|warning| options.warn(&warning));
+    for warning in config.warnings() {
+        options.warn(&warning);
+    }
     let metrics = Metrics::new(&[("role", "gateway")])?;
     let gateway = berth_gateway::start_with(config, options.additions.clone(), seams.clone(), tracing, metrics).await;
     let gateway = gateway.context(match options.settings.node.host {

@@ -4,6 +4,7 @@
 //! [`main_with`] and its variants with settings and a page are a program's whole `main`. The program `berth` is the same with the
 //! example kinds and indexes for them. A test, or a program with a `main` of its own, starts a [`Cluster`].
 
+mod access_key;
 mod admin_port;
 mod archive;
 mod arguments;
@@ -212,7 +213,7 @@ fn run(
     let (kinds, mut settings) = (kinds()?, Settings::load(arguments, indexes)?);
     settings.gateway.awaits_kinds = project.is_some();
     let watcher = project.map(|project| Watcher::new(project, &kinds)).transpose()?;
-    let options = Options::of(arguments, kinds, settings);
+    let mut options = Options::of(arguments, kinds, settings);
     // Declared before the runtime, so that it outlives all tasks that use it. Dropping it removes the folder, after an error too.
     let temporary = arguments
         .ephemeral
@@ -221,6 +222,7 @@ fn run(
     let data = temporary.as_ref().map_or(arguments.data.as_path(), |folder| folder.path());
     staging::check_before_start(data)?;
     options.announce(data)?;
+    options.require_key(data)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start threads")?;
     let served = runtime.block_on(serve(arguments, options, data, page, watcher));
     runtime.shutdown_timeout(LEFT_OVER_MAX);
@@ -277,8 +279,10 @@ async fn serve(
     };
     drop(start);
     let Some(Some(mut cluster)) = started.transpose()? else { return Ok(()) };
-    let site = site.map(|site| site.serve(&cluster.url(&options), &seams)).transpose()?;
+    let site =
+        site.map(|site| site.serve(&cluster.url(&options), options.public_key().is_some(), &seams)).transpose()?;
     let note = cluster.note_addresses(&options, data);
+    options.save_key(data);
     let running = async {
         // A start may succeed although it was given up, and its signal does not come again.
         if given_up.is_cancelled() {

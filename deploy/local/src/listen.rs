@@ -23,26 +23,6 @@ impl Listen {
         let host = if self.0.is_ipv6() { format!("[{}]", self.0) } else { self.0.to_string() };
         (self.is_exposed() && !self.0.is_unspecified()).then_some(host)
     }
-
-    /// Says who can use the ports without a credential, unless that is only this machine.
-    pub(crate) fn warning(self, gateway: &berth_gateway::Config) -> Option<String> {
-        let (rights, tables) = match (gateway.auth.is_open(), gateway.admin_auth.is_open()) {
-            (true, true) => {
-                ("read and change all entities, and see the cluster", "[gateway.auth] and [gateway.admin_auth]")
-            }
-            (true, false) => ("read and change all entities", "[gateway.auth]"),
-            (false, true) => ("see the cluster", "[gateway.admin_auth]"),
-            (false, false) => return None,
-        };
-        let place = if self.0.is_unspecified() { "this machine or container" } else { "that address" };
-        self.is_exposed().then(|| {
-            format!(
-                "with --listen {}, anyone who can reach {place} can {rights}, without a credential. Publish a container's ports \
-                 only on 127.0.0.1, or set {tables} with --config",
-                self.0
-            )
-        })
-    }
 }
 
 /// The `host:port` under which this machine reaches a port that listens on `address`.
@@ -68,16 +48,5 @@ mod tests {
         assert_eq!(printed, ["127.0.0.1:80", "[::1]:80", "192.0.2.7:80"]);
         let hosts = ["0.0.0.0", "::1", "2001:db8::7"].map(|address| listen(address).host());
         assert_eq!(hosts, [None, None, Some("[2001:db8::7]".to_owned())]);
-    }
-
-    #[test]
-    fn the_warning_names_only_open_ports() {
-        let mut gateway = berth_gateway::Config::default();
-        assert_eq!(listen("::1").warning(&gateway), None);
-        assert!(listen("::").warning(&gateway).unwrap().contains("change all entities"));
-        gateway.auth.keys_file = Some("keys".into());
-        assert!(listen("::").warning(&gateway).unwrap().contains("can see the cluster, without"));
-        gateway.admin_auth.keys_file = Some("keys".into());
-        assert_eq!(listen("::").warning(&gateway), None);
     }
 }

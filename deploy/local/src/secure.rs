@@ -4,7 +4,7 @@
 mod certificates;
 mod edit;
 mod existing;
-mod files;
+pub(crate) mod files;
 pub(crate) mod kubernetes;
 
 use std::collections::BTreeMap;

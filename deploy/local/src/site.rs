@@ -36,6 +36,16 @@ pub(crate) const PORT_DEFAULT: u16 = 3000;
 pub(crate) const INDEX: &str = "index.html";
 /// The module that exports the client and the gateway's address.
 const ENTRY: &str = "berth.js";
+/// The end of that module if the gateway needs the cluster's key. Anybody can fetch the module, so the key comes in the fragment
+/// of the page's address, which no browser sends.
+const KEYED_CONNECT: &str = r#"import { connect as connectWithoutKey } from "./berth/index.js";
+const given = /^#key=(.+)/.exec(location.hash);
+if (given) {
+  localStorage.setItem("berth-key", given[1]);
+  history.replaceState(history.state, "", location.pathname + location.search);
+}
+export const connect = (options) => connectWithoutKey({ token: () => localStorage.getItem("berth-key") ?? undefined, ...options });
+"#;
 
 macro_rules! client {
     ($($name:literal),*) => {
@@ -119,13 +129,14 @@ impl Site {
     }
 
     /// Serves the files until the handle is dropped.
-    pub(crate) fn serve(self, gateway_url: &str, seams: &Seams) -> anyhow::Result<http_port::Handle> {
+    pub(crate) fn serve(self, gateway_url: &str, needs_key: bool, seams: &Seams) -> anyhow::Result<http_port::Handle> {
         let mut url = serde_json::to_string(gateway_url)?;
         if self.listen.0.is_unspecified() {
             // Only the browser knows the name under which it reaches this machine.
             url = format!("Object.assign(new URL({url}), {{ hostname: new URL(import.meta.url).hostname }}).origin");
         }
-        let entry = Bytes::from(format!("export * from \"./berth/index.js\";\nexport const url = {url};\n"));
+        let connect = if needs_key { KEYED_CONNECT } else { "" };
+        let entry = Bytes::from(format!("export * from \"./berth/index.js\";\nexport const url = {url};\n{connect}"));
         let timeout = Duration::from_secs(10);
         let config = http_port::Config {
             connections_max: 256,

@@ -100,11 +100,11 @@ impl Keys {
     }
 }
 
-pub(super) fn random_key(random: &dyn Random) -> String {
+pub(crate) fn random_key(random: &dyn Random) -> String {
     format!("{:032x}{:016x}", random.next_u128(), random.next_u64())
 }
 
-pub(super) fn hash(key: &str) -> String {
+pub(crate) fn hash(key: &str) -> String {
     format!("blake3:{}", blake3::hash(key.as_bytes()).to_hex())
 }
 

@@ -15,22 +15,31 @@ async fn other_addresses_reach_all_but_the_nodes() {
     let options = ["--ephemeral", "--nodes", "1", "--page-port", "0", "--kinds", &kinds];
     let mut local =
         Local::start(&[&options[..], &["--listen", "0.0.0.0", "--allowed-host", "box.test"]].concat()).await;
-    assert!(local.process.errors().contains("anyone who can reach this machine"), "{}", local.process.errors());
     let other = |url: &str| url.replace("127.0.0.1", "127.0.0.2");
     let open = async |url: &str| Connection::open(&local.seams, &other(url)).await.patient();
 
     let output = local.process.output();
     let page = output.lines().find_map(|line| line.strip_prefix("  page      ")).expect(&output);
-    assert_eq!(open(page).await.get("/berth.js").await.status, 200);
+    let (page, key) = page.split_once("/#key=").expect(&output);
+    let credential = format!("Bearer {key}");
+    let credential = ("authorization", credential.as_str());
+    let module = open(page).await.get("/berth.js").await;
+    assert!(module.status == 200 && !module.text().contains(key) && output.contains(&format!("  key       {key}\n")));
+
     let mut gateway = open(&local.greeting.url).await;
     for (host, status) in [("other.test", 403), ("box.test", 200)] {
-        let headers = [JSON, ("origin", &page.replace("127.0.0.1", host))];
+        let headers = [JSON, credential, ("origin", &page.replace("127.0.0.1", host))];
         assert_eq!(gateway.post("/v1/entities/seat/a/hold", &headers, r#"{"guest":"ann"}"#).await.status, status);
     }
+    assert_eq!(gateway.get("/v1/entities/seat/a").await.status, 401);
+    assert_eq!(gateway.post("/v1/entities/seat/a/events", &[credential], "").await.status, 200, "a stream token");
+
     let mut admin = open(&local.greeting.admin).await;
     assert_eq!(admin.get("/readyz").await.status, 200);
-    assert_eq!(admin.send("PUT", "/v1/deployment", &[JSON], r#"{"modules":{}}"#).await.status, 403);
-    assert_eq!(admin.post("/console/api/local/nodes/node-1/kill", &[], "").await.status, 403);
+    assert_eq!(admin.send("PUT", "/v1/deployment", &[JSON], r#"{"modules":{}}"#).await.status, 401);
+    assert_eq!(admin.get("/v1/cluster").await.status, 401);
+    assert_eq!(admin.send("GET", "/v1/cluster", &[credential], "").await.status, 200);
+    assert_eq!(admin.post("/console/api/local/nodes/node-1/kill", &[], "").await.status, 401);
     let node = other(&local.greeting.nodes[0]).replace("http://", "");
     assert!(local.seams.network.connect(&node).await.is_err());
     local.process.signal("INT");
