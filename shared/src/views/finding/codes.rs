@@ -161,6 +161,8 @@ codes! {
     CommandPenalized: "command-penalized", Warning, "crashing-message.md";
     /// A node cannot run the deployed kinds.
     CannotRunKinds: "cannot-run-kinds", Warning, "deploy-kinds.md";
+    /// The deployed kinds lack guards, so a command can leave a value in a module for other entities.
+    KindsUnguarded: "kinds-unguarded", Warning, "deploy-kinds.md#the-kinds-are-not-guarded";
     /// A kind in Rust cannot read the events of some entities, so their states rest on snapshots that may lack values.
     SnapshotsAdopted: "snapshots-adopted", Warning, "refolded-states.md";
     /// Stored entities share a unique value, or cannot be read to claim theirs.

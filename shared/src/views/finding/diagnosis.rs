@@ -45,10 +45,10 @@ pub fn diagnose(evidence: Evidence<'_>) -> Vec<Finding> {
         findings.extend(Spread::new(&evidence).findings());
     }
     for finding in evidence.reported.into_iter().filter(|finding| !finding.is(Code::ReplicasDiffer)) {
-        // Every node reports each penalty.
-        let is_penalty = finding.is_any(&[Code::CommandPenalized, Code::KindPenalized]);
-        let finding = if is_penalty { Finding { node: None, ..finding } } else { finding };
-        if !is_penalty || !findings.contains(&finding) {
+        // Every node reports these.
+        let is_common = finding.is_any(&[Code::CommandPenalized, Code::KindPenalized, Code::KindsUnguarded]);
+        let finding = if is_common { Finding { node: None, ..finding } } else { finding };
+        if !is_common || !findings.contains(&finding) {
             findings.push(finding);
         }
     }

@@ -188,6 +188,13 @@ fn a_difference_is_the_same_whoever_reports_it() {
     assert_eq!(reported_by(&["n2:1"]).hashes(1).shards[0].agree, Some(false));
 }
 
+#[test]
+fn unguarded_kinds_are_named_once() {
+    let reported = ["n1:1", "n2:1"].map(|node| Code::KindsUnguarded.finding("").at(node)).into();
+    let cluster = Gathered { findings: reported, ..answering(&[1, 2, 3], Some(1)) };
+    assert_eq!(findings(&cluster), [Code::KindsUnguarded.finding("")]);
+}
+
 /// Stored sample, with a code that this release does not know.
 #[test]
 fn a_finding_keeps_its_encoding() {
