@@ -78,7 +78,8 @@ export interface Options {
   /**
    * Returns the unchanging id of the user who is signed in, or nothing. While that stays the same, a missing or failing token is
    * only an outage, and the data stays. After a sign-out, waiting commands are hidden until that user or another one signs in. It
-   * needs a `token` function, or no `token` if a cookie is the credential. Its result must then change right after the cookie does.
+   * needs a `token` function, or no `token` if a cookie is the credential. Its result must then change right after the cookie does,
+   * and watches and presence fail without it.
    */
   user?: () => string | null | undefined;
   /**

@@ -98,6 +98,16 @@ export class Link {
     return Boolean(socket.grant.token) || hasNoUsers || (followsCookie && userName !== undefined);
   }
 
+  /**
+   * The error for watches and presence, if the socket has its user from a cookie and nothing tells when the page has another. They
+   * would go on as that user after a sign-out.
+   */
+  get cookieError() {
+    const { socket } = this;
+    if (!IN_BROWSER || !socket?.principal || socket.confirmedToken || this.#route.credentials.hasUserFunction) return undefined;
+    return new TypeError("a cookie is the credential, so watches and presence need the option user: a function that returns the id of whoever is signed in");
+  }
+
   get isEnabled() {
     return this.#isEnabled;
   }

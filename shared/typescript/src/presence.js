@@ -234,11 +234,12 @@ class Join {
   }
 
   #follow() {
-    const { socket, failure, isComing } = this.#joins.transport.link;
+    const { socket, failure, isComing, cookieError } = this.#joins.transport.link;
     if (this.#uses.size === 0 || (socket && socket === this.#socket)) return;
     const wasJoined = this.#socket !== undefined;
     this.#withdraw();
-    if (socket) this.#join(socket);
+    if (cookieError) this.#end(cookieError);
+    else if (socket) this.#join(socket);
     else if (failure?.problem && !failure.isRetryable && !failure.renewsToken && !wasJoined && !isComing) this.#end(failure.toError());
     else if (failure && (wasJoined || !isComing)) this.#status.interrupt(failure.toError(), failure.isRoutine);
   }

@@ -121,6 +121,10 @@ export class Credentials {
     return this.#pending !== undefined;
   }
 
+  get hasUserFunction() {
+    return this.#user !== undefined;
+  }
+
   /** The latest answer of the `user` function. */
   get userName() {
     return this.#userName;

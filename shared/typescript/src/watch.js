@@ -216,7 +216,12 @@ export class Watches {
   /** @param {Entry} entry */
   #place(entry) {
     if (this.#subscriptions.has(entry)) return;
-    if (this.#socket?.isOpen && this.#subscriptions.size < SUBSCRIPTIONS_MAX) {
+    const { cookieError } = this.#transport.link;
+    if (cookieError) {
+      this.#withdraw(entry);
+      // A new entry has no watcher yet.
+      queueMicrotask(() => this.#end([entry], cookieError));
+    } else if (this.#socket?.isOpen && this.#subscriptions.size < SUBSCRIPTIONS_MAX) {
       this.#withdraw(entry);
       this.#subscribe(entry, this.#socket);
     } else if (!this.#streamed.has(entry) && !this.#transport.link.isComing && !this.#awaiting) {

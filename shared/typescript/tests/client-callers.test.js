@@ -65,12 +65,14 @@ async function openRoom(context, room, options) {
     const berth = client.connect({ url: "/", socket, user: hasUser ? () => document.cookie.slice(4) || null : undefined });
     const entity = berth.entity("club.room", id);
     window.outages = [];
-    entity.watch(({ state }) => (window.count = state?.count), { onStatus: (isUp, cause) => isUp || window.outages.push(cause.name), onError() {} });
+    entity.watch(({ state }) => (window.count = state?.count), { onStatus: (isUp, cause) => isUp || window.outages.push(cause.name), onError: (error) => (window.failure = error) });
+    window.join = () => new Promise((onError) => client.watchPresence(entity, undefined, () => {}, { onError })).then(String);
     window.principal = () => berth[TRANSPORT].link.socket?.principal;
     window.read = () => entity.get().then((found) => found?.state, () => undefined);
     window.write = (prefix = `${id}/`, how = {}) => berth.createEntity("club.room.post", "write", { text: "hi" }, { prefix, ...how });
   }, { id: room.id, ...options });
-  await page.waitForFunction((socket) => window.count === 0 && (socket === false || window.principal()), options.socket);
+  if (options.hasUser) await page.waitForFunction((socket) => window.count === 0 && (socket === false || window.principal()), options.socket);
+  else await page.waitForFunction(() => window.failure instanceof TypeError);
   return { page, posts };
 }
 
@@ -83,8 +85,14 @@ for (const options of [{}, { socket: true }, { hasUser: true }, { hasUser: true,
     assert.deepEqual(await as("ann", "read"), { count: 1 });
     await as("bob", "write");
     assert.deepEqual((await room.stored()).map(({ state }) => state.by), ["jwt:ann", "jwt:bob"]);
-    await page.waitForFunction(() => window.count === 2);
-    assert.equal(await page.evaluate(() => window.outages.includes("UserChangedError")), Boolean(options.hasUser));
+    if (options.hasUser) {
+      await page.waitForFunction(() => window.count === 2);
+      assert.ok(await page.evaluate(() => window.outages.includes("UserChangedError")));
+    } else {
+      const [count, failure, joined] = await page.evaluate(async () => [window.count ?? 0, String(window.failure), await window.join()]);
+      assert.equal(count, 0, "the watch of ann has ended");
+      for (const error of [failure, joined]) assert.match(error, /need the option user/);
+    }
 
     if (options.hasUser && options.socket !== false) {
       await page.waitForFunction(() => window.principal() === "jwt:bob");
@@ -115,7 +123,7 @@ async function takeTurns({ credential, socket, hasUser, tokens, id, prefix }) {
       batched: (await berth.getMany(kind, [id]))[0],
       written: await berth.createEntity(kind, "write", { text: "hi" }, { prefix }),
     };
-    // Without either function, the client cannot know that its watches have another user.
+    // Without either function, the client refuses to watch.
     if (token || hasUser) views.watched = await new Promise((seen) => berth.entity(kind, id).watch(seen));
     turns.push({ who, views: Object.entries(views).map(([way, { state }]) => [way, state]) });
   }
