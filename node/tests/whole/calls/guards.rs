@@ -44,7 +44,7 @@ impl Bank {
             const forget = (id) => ({{ kind: "bank.account", id, command: "forget" }});
             const common = {{ state: t.integer(), initial: 0, events: {{ set: amount }}, evolve: {{ set: (_, {{ cents }}) => cents }} }};
             kind({{ ...common, name: "bank", commands: {{ set: amount, run: named, send: named }}, decide: {{ set,
-                run: (cents, {{ id }}, {{ run }}) => (run(forget(id)), set(0, {{ cents }})),
+                run: (cents, {{ id }}, {{ run }}) => (run({{ ...forget(id), ifExists: false }}), set(0, {{ cents }})),
                 send: (cents, {{ id }}) => ({{ ...set(0, {{ cents }}), messages: [forget(id)] }}),
             }} }});
             kind({{ ...common, name: "bank.account", endpoints: ["pay"], internal: ["paid"], erasing: ["forget", "purge"],
