@@ -148,50 +148,6 @@ def test_expiring_stored_entities_needs_consent(cluster: Sessions, programs: str
     assert code != 0 and "note/expiry" in output and cluster.status_of("old", "note") == 200, output
 
 
-def test_reopened_histories_are_named(start_cluster: Any, shim_library: str, programs: str, tmp_path: Path) -> None:
-    def kinds(expiry: str) -> str:
-        shown = 'due: undefined, shownState: ["user"], access: [allow.read(%s)]'
-        public, private = shown % '"anyone"', shown % '{ in: "user" }'
-        return f"""
-            define("offer", {{ {public}, {expiry} }});
-            define("offer.line", {{ {public} }});
-            define("private", {{ {private}, {expiry} }});
-        """
-
-    def warnings(source: str) -> dict[str, str]:
-        changes = cluster.offer(source, dryRun=True)[1]["changes"]
-        return {change["kind"]: change["text"] for change in changes if "can again read" in change["text"]}
-
-    def rehearsed() -> set[str]:
-        words = ["rehearse", "--kinds", tmp_path / "kinds", "--from", tmp_path / "archive"]
-        output = subprocess.run([f"{programs}/berth", *words], capture_output=True, text=True, check=False).stdout
-        return {line.rpartition("--accept ")[2] for line in output.splitlines() if "its history again" in line}
-
-    settings = {"BERTH_ARCHIVE__URL": str(tmp_path / "archive"), "BERTH_ARCHIVE__INTERVAL": "1s"}
-    cluster = start_cluster(Sessions, shim_library, nodes=1, shards=1, node_settings=settings)
-    cluster.deploy(kinds(""))
-    cluster.deploy(kinds("expiresAt: ({ until }) => until || null"))
-    for entity in ["offer/late", "offer.line/late%2F1", "offer/deleted", "offer/living", "private/late"]:
-        assert hold(cluster, entity)[0] == 200
-    cluster.delete("offer", "deleted")
-    assert warnings(kinds("/* nothing has expired */")) == {}
-
-    assert hold(cluster, "offer/late", -1)[0] == hold(cluster, "private/late", -1)[0] == 200
-    until("the child is swept", lambda: not listed(cluster, "offer.line") and not listed(cluster, "private"))
-    found = until("the child is named", lambda: (it := warnings(kinds("/* removed */"))) and len(it) > 1 and it)
-    assert found.keys() == {"offer", "offer.line"}
-    assert "history of offer/late," in found["offer"] and "history of offer.line/late/1," in found["offer.line"]
-    assert warnings(kinds("expiresAt: () => null")) == {}
-
-    (tmp_path / "kinds").mkdir()
-    (tmp_path / "kinds/kinds.js").write_text(DEFINE + kinds("/* removed */"))
-    reviews = {"offer/reopen (offer/late)", "offer.line/reopen (offer.line/late/1)"}
-    until("a rehearsal names the same", lambda: rehearsed() == reviews)
-
-    code, output = berth(cluster, programs, "rollback")
-    assert code == 0 and "history of offer/late," in output, output
-
-
 POSTS = """
 const expiresAt = ({ until }) => until || null;
 define("cart", { expiresAt });

@@ -184,8 +184,7 @@ class Content(Thing):
         present = [self.target.path]
         past = [f"{self.target.path}/events", f"{self.target.path}?version={self.version}"]
         for user in USERS:
-            # A rule that names no field still shows the past of a deleted entity.
-            for path in present + (past if user == "member" else []):
+            for path in present + past:
                 is_shown = self.token.encode() in self.world.user(user).send("GET", path).body
                 assert is_shown == self.may_read(user), f"Secrecy: the {user} {'reads' if is_shown else 'cannot read'} it at {path}"
 

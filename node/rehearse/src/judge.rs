@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use berth_node_entity::Registry;
 use berth_node_entity::erased::{Kind, State};
 use berth_node_entity::script::ScriptKind;
 use berth_node_shard::executor::migration_step::{Step, replayable};
@@ -77,22 +76,6 @@ pub fn harm(case: &Case<'_>) -> Harm {
         harm.unclaimed.extend(unclaimed.map(|value| (field.clone(), value)));
     }
     harm
-}
-
-/// True if end users get back the histories of this kind's expired entities. Nodes hide those only while the kind or an
-/// ancestor may expire, which a kind in Rust always may. Pure.
-pub fn reopens_histories(before: &Registry, after: &Registry, kind: &str) -> bool {
-    let may_expire = |kinds: &Registry| {
-        let ancestors = kind.match_indices('.').map(|(end, _)| &kind[..end]);
-        let mut scripts = ancestors.chain([kind]).map(|name| kinds.get(name)?.script());
-        scripts.any(|script| script.is_none_or(|script| script.definition().has_expiry()))
-    };
-    let access = after.get(kind).and_then(|kind| kind.access());
-
-    before.get(kind).is_some()
-        && may_expire(before)
-        && !may_expire(after)
-        && access.is_some_and(|access| access.readers().has_stateless_rule())
 }
 
 /// The state that a script would work with. For a replay, `read` returns the events after a version.

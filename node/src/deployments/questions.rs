@@ -7,7 +7,6 @@ use berth_shared::views::release_view::Uses;
 use crate::entity::Registry;
 use crate::entity::family;
 use crate::entity::script::{Change, Migrate, Terms};
-use crate::rehearse::judge;
 
 const UNCLAIMED: &str = "Berth claims stored values in the background, and other entities can take them until then. \
                          Existing duplicates stay, and `berth status` names them";
@@ -28,8 +27,6 @@ pub(super) enum Question {
     Indexes,
     /// Whether a newly unique field has values.
     Unique,
-    /// Whether end users get back the histories of expired entities, because `expiresAt` goes away.
-    Reopening,
 }
 
 /// The result of asking one entity a question. It has none if the question does not concern it.
@@ -50,16 +47,8 @@ pub(super) enum Tally {
 }
 
 impl Question {
-    pub(super) const ALL: [Self; 8] = [
-        Self::Migration,
-        Self::FirstTimers,
-        Self::Timers,
-        Self::Expiry,
-        Self::Retiring,
-        Self::Indexes,
-        Self::Unique,
-        Self::Reopening,
-    ];
+    pub(super) const ALL: [Self; 7] =
+        [Self::Migration, Self::FirstTimers, Self::Timers, Self::Expiry, Self::Retiring, Self::Indexes, Self::Unique];
 
     /// The questions that a deployment raises, each with its kind.
     pub(super) fn between(before: &Registry, after: &Registry, terms: &Terms) -> Vec<(&'static str, Self)> {
@@ -77,9 +66,6 @@ impl Question {
                 && !named_indexes(after, name).is_subset(&named_indexes(before, name))
             {
                 all.push((name, Self::Indexes));
-            }
-            if judge::reopens_histories(before, after, name) {
-                all.push((name, Self::Reopening));
             }
             let Some((old, new)) = old.script().zip(new.script()) else { continue };
             let (old, new) = (old.definition(), new.definition());
@@ -106,7 +92,6 @@ impl Question {
             Self::Retiring => "retiring",
             Self::Indexes => "indexes",
             Self::Unique => "unique",
-            Self::Reopening => "reopening",
         };
         let tally = match tally {
             Tally::Fine => "fine",
@@ -238,7 +223,6 @@ impl Question {
                 format!("{retires}, and not all ids could be searched for deleted ones"),
             ),
             (Self::Retiring, None) => Change::warning(kind, retires),
-            (Self::Reopening, _) => return of_reopening(kind, &harmed),
             (Self::Indexes | Self::Unique, _) if !harmed.is_partial => return None,
             (Self::Indexes, _) => Change::warning(
                 kind,
@@ -257,22 +241,6 @@ impl Question {
 fn named_indexes(kinds: &Registry, kind: &str) -> BTreeSet<u64> {
     let all = kinds.indexes(kind).into_iter().flat_map(|indexes| indexes.iter());
     all.filter(|index| index.name.is_some()).map(|index| index.hash).collect()
-}
-
-/// It needs no consent, like all other new access for end users.
-fn of_reopening(kind: &str, Uses { count, example, is_partial }: &Uses) -> Option<Change> {
-    let least = if *is_partial { "at least " } else { "" };
-    let histories = match (example, count) {
-        (Some(entity), 1) if !is_partial => format!("the history of {entity}, which has expired"),
-        (Some(entity), _) => format!("the histories of {least}{count} expired entities, such as {entity}"),
-        (None, _) if *is_partial => {
-            "the histories of any expired entities, for which not all ids were searched".to_owned()
-        }
-        (None, _) => return None,
-    };
-
-    let remedy = "To keep expired entities hidden, keep an `expiresAt` that returns null, or erase them";
-    Some(Change::warning(kind, format!("without `expiresAt`, end users can again read {histories}. {remedy}")))
 }
 
 /// If decisions can query the kind, one failing entity stops commands of its whole family, so any failure needs consent.
@@ -310,6 +278,5 @@ mod tests {
             [Question::Migration, Question::FirstTimers, Question::Retiring, Question::Indexes, Question::Unique];
         assert_eq!(questions.map(consent), ["", "a/timers", "a/retire", "", "a/unique"]);
         assert_eq!(consent(Question::Expiry), "a/expiry");
-        assert_eq!(consent(Question::Reopening), "");
     }
 }

@@ -134,13 +134,9 @@ impl Walk {
         }
         check_time()?;
 
-        // These questions are about deleted entities, which need no script.
-        let deleted = match search.question {
-            Question::Retiring => Some(shard.reusable_ids(kind, position.tried.clone()).await?),
-            Question::Reopening => Some(shard.expired_ids(kind, position.tried.clone()).await?),
-            _ => None,
-        };
-        if let Some((keys, more_after)) = deleted {
+        // This question is about deleted entities, which need no script.
+        if search.question == Question::Retiring {
+            let (keys, more_after) = shard.reusable_ids(kind, position.tried.clone()).await?;
             keys.iter().for_each(|key| search.count(&mut advance.uses, Tally::Harmed, key.as_str()));
             return Ok(more_after.map(|after| position.tried = after).is_some());
         }

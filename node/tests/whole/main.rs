@@ -50,6 +50,7 @@ mod split_agenda;
 mod split_recovery;
 mod splitting;
 mod stopping;
+mod successors;
 mod threads;
 mod trials;
 mod unique_values;

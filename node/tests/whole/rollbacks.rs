@@ -2,6 +2,7 @@
 
 use berth_node::config::Config;
 use berth_shared::auth::{self, ApiKey};
+use berth_shared::protocol::peer::security::Secret;
 use berth_testkit::http::{Answer, ask};
 use berth_testkit::{GatewayConfig, TestCluster};
 use serde_json::{Value, json};
@@ -45,7 +46,9 @@ impl Shop {
             config.scripts.enabled = true;
             configure(config);
         });
-        Self(nodes.with_gateway_config(GatewayConfig { auth, admin_auth, ..GatewayConfig::default() }).start().await)
+        let stream_secret = Some(Secret("alike on all gateways".to_owned()));
+        let gateway = GatewayConfig { auth, admin_auth, stream_secret, ..GatewayConfig::default() };
+        Self(nodes.with_gateway_config(gateway).start().await)
     }
 
     pub(crate) async fn admin(&self, method: &str, path: &str, body: &Value) -> Answer {

@@ -18,7 +18,7 @@ fn with_notes(mut release: Value, more: &str) -> Value {
 }
 
 impl Shop {
-    async fn status(&self, method: &str, path: &str, headers: &[(&str, &str)]) -> u16 {
+    pub(crate) async fn status(&self, method: &str, path: &str, headers: &[(&str, &str)]) -> u16 {
         self.0.ask(method, &format!("/v1/entities/{path}"), headers, "").await.status
     }
 
@@ -184,7 +184,7 @@ async fn a_removed_kind_grants_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_see_only_a_deleted_childs_tombstone() {
+async fn users_see_only_a_deleted_childs_tombstone() {
     let shop = Shop::start(|_| {}).await;
     let read_by = |who: &str| {
         with_notes(
@@ -204,5 +204,5 @@ async fn members_see_only_a_deleted_childs_tombstone() {
     assert_eq!(shop.status("DELETE", "order.note/a/1", &[]).await, 204);
     assert_eq!(seen().await, (json!(["berth-hidden", "berth-deleted"]), false));
     shop.deploy(read_by("'anyone'")).await;
-    assert_eq!(seen().await, (json!(["put", "berth-deleted"]), true));
+    assert_eq!(seen().await, (json!(["berth-hidden", "berth-deleted"]), false));
 }

@@ -40,6 +40,11 @@ use crate::views::report::Member;
 use crate::views::split_view;
 use crate::views::undeletion_view::{self, UndeletionView};
 
+/// A [`Request::Events`] with this `bytes_max` asks for an *outline* of the history after its version. That has no data, and at most
+/// two events: the last tombstone after which the id was used again, and the entity's last event. A node of release 0.7.0 answers with
+/// an ordinary page of one event, which reads as an outline without such a tombstone.
+pub const OUTLINE_BYTES: u32 = 2;
+
 /// A request of a gateway to a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Request<'a> {
@@ -60,7 +65,7 @@ pub enum Request<'a> {
         id: &'a str,
         after: Version,
         limit: u32,
-        /// Maximum size of the page's events. If there is an event, the page has one at least.
+        /// Maximum size of the page's events. If there is an event, the page has one at least. See also [`OUTLINE_BYTES`].
         bytes_max: u32,
         /// Long poll: time that the node may wait for the first event after `after`. If none comes, the page is empty.
         wait_millis: u32,

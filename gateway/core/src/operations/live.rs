@@ -9,7 +9,7 @@ use berth_shared::backoff::Backoff;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::protocol::message::{Consistency, Event, ReadPosition, Response, is_beginning};
+use berth_shared::protocol::message::{Consistency, Event, ReadPosition, Response, TOMBSTONE, is_beginning};
 use berth_shared::protocol::tags::{History, Tag};
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::Seams;
@@ -64,8 +64,10 @@ pub(crate) struct Polls<N> {
     page: Page,
     /// The incarnation in which the page's `after` counts, once the entity has events.
     incarnation: Option<u32>,
-    /// True once this stream has had events, so that the page's `after` is known to be a version of its own entity.
-    has_had_events: bool,
+    /// True if the page's `after` is known to be a version of the stream's own entity, and no tombstone.
+    is_within_entity: bool,
+    /// The client may see only the tombstones up to this version.
+    hidden_until: Version,
     /// The client's token, which every page obeys.
     session: Session,
     principal: Principal,
@@ -100,7 +102,8 @@ impl<N: Nodes> Polls<N> {
             key,
             page,
             incarnation: None,
-            has_had_events: false,
+            is_within_entity: false,
+            hidden_until: 0,
             session,
             principal,
             shows_principals,
@@ -110,9 +113,11 @@ impl<N: Nodes> Polls<N> {
 
         match reads.history(HistoryRequest { page, ..request }).await {
             Ok(first) => {
-                let (last, events) = convert(Tag { version: page.after, history: first.name }, &first.events()).unzip();
+                let shown = first.events();
+                polls.is_within_entity = ends_within_entity(&shown);
+                polls.hidden_until = first.hidden_until;
+                let (last, events) = convert(Tag { version: page.after, history: first.name }, &shown).unzip();
                 (polls.page.after, polls.incarnation) = (last.unwrap_or(page.after), Some(first.incarnation));
-                polls.has_had_events = last.is_some();
                 Ok(Begun { events, session: first.session, lag: first.lag, history: first.name, polls })
             }
             Err(problem) if problem.is_unbegun(page.after) => {
@@ -151,8 +156,10 @@ impl<N: Nodes> Polls<N> {
                     if self.continues_at(seen).await? && self.is_same_entity(&events, seen).await? =>
                 {
                     let after = Tag { version: page.after, history: tags::history_at(self.forward.nodes(), seen) };
-                    if let Some((last, events)) = convert(after, &visible(events, self.shows_principals)) {
-                        (self.page.after, self.has_had_events) = (last, true);
+                    let shown = visible(events, self.shows_principals, self.hidden_until);
+                    if let Some((last, events)) = convert(after, &shown) {
+                        self.page.after = last;
+                        self.is_within_entity = ends_within_entity(&shown);
                         return Ok(events);
                     }
                     None
@@ -203,16 +210,20 @@ impl<N: Nodes> Polls<N> {
         Ok(true)
     }
 
-    /// Returns whether these events are known to be of the entity that the client follows. Fails if that is forgotten.
-    async fn is_same_entity(&self, events: &[Event<'_>], seen: ReadPosition) -> Result<bool, Problem> {
+    /// Returns whether these events are known to be of the entity that the client follows. Fails if that is forgotten, or if another
+    /// entity has taken the id of a stream token.
+    async fn is_same_entity(&mut self, events: &[Event<'_>], seen: ReadPosition) -> Result<bool, Problem> {
         succession::check_stream(self.page.after, events)?;
-        if self.has_had_events || events.is_empty() {
+        if events.is_empty() || (self.is_within_entity && events.iter().all(|event| event.event_type != TOMBSTONE)) {
             return Ok(true);
         }
 
         match succession::check_token(&self.forward, &self.principal, &self.key, events, seen, &self.traceparent).await
         {
-            Ok(()) => Ok(true),
+            Ok(hidden_until) => {
+                self.hidden_until = hidden_until;
+                Ok(true)
+            }
             Err(problem) if self.is_final(&problem, self.page.consistency) => Err(problem),
             Err(_) => Ok(false),
         }
@@ -232,6 +243,11 @@ impl<N: Nodes> Polls<N> {
             _ => true,
         }
     }
+}
+
+/// True if the last of these events is no tombstone, so that the next one belongs to the same entity.
+fn ends_within_entity(events: &[Event<'_>]) -> bool {
+    events.last().is_some_and(|last| last.event_type != TOMBSTONE)
 }
 
 /// The problem that ends a live history whose polls fail with `code`.

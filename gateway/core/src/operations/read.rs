@@ -7,7 +7,8 @@ use berth_shared::auth::{Principal, Role, Target};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::protocol::message::{Consistency, Event, Moment, Response};
+use berth_shared::protocol::access::HIDDEN;
+use berth_shared::protocol::message::{Consistency, Event, Moment, Response, TOMBSTONE};
 use berth_shared::protocol::tags::{self as shared_tags, Survival, Tag, Tags};
 use berth_shared::telemetry::Tracing;
 use bytes::Bytes;
@@ -70,6 +71,8 @@ pub(crate) struct HistoryRequest<'a> {
 pub(crate) struct History {
     reply: Reply,
     shows_principals: bool,
+    /// The caller may see only the tombstones up to this version.
+    pub(super) hidden_until: Version,
     /// Version after which the next page starts, if there is one.
     pub(crate) next: Option<Version>,
     pub(crate) session: Option<HeaderValue>,
@@ -91,14 +94,18 @@ impl History {
     /// The events, which borrow from the node's response.
     pub(crate) fn events(&self) -> Vec<Event<'_>> {
         match staleness::unwrapped(self.reply.response()).0 {
-            Response::Events { events, .. } => visible(events, self.shows_principals),
+            Response::Events { events, .. } => visible(events, self.shows_principals, self.hidden_until),
             _ => Vec::new(),
         }
     }
 }
 
 /// Removes from `events` what the caller may not see.
-pub(super) fn visible(mut events: Vec<Event<'_>>, shows_principals: bool) -> Vec<Event<'_>> {
+pub(super) fn visible(mut events: Vec<Event<'_>>, shows_principals: bool, hidden_until: Version) -> Vec<Event<'_>> {
+    for event in events.iter_mut().filter(|event| event.version <= hidden_until && event.event_type != TOMBSTONE) {
+        event.event_type = HIDDEN;
+        event.data = b"{}";
+    }
     if !shows_principals {
         events.iter_mut().for_each(|event| (event.principal, event.causation, event.traceparent) = ("", "", ""));
     }
@@ -179,7 +186,8 @@ impl<N: Nodes> Reads<N> {
         let (response, lag) = staleness::unwrapped(reply.response());
         match response {
             Response::Events { events, next, seen } => {
-                succession::check_token(&self.forward, principal, key, &events, seen, traceparent).await?;
+                let hidden_until =
+                    succession::check_token(&self.forward, principal, key, &events, seen, traceparent).await?;
                 let continues = if page.is_live { succession::check_stream(page.after, &events) } else { Ok(()) };
                 if let Counted::In(history) = counted {
                     // A long poll may have used up its time.
@@ -190,7 +198,16 @@ impl<N: Nodes> Reads<N> {
 
                 let (name, session) =
                     (tags::history_at(nodes, seen), session.after(nodes.cluster(), reply.shard, seen));
-                Ok(History { reply, shows_principals, next, session, lag, name, incarnation: seen.incarnation })
+                Ok(History {
+                    reply,
+                    shows_principals,
+                    hidden_until,
+                    next,
+                    session,
+                    lag,
+                    name,
+                    incarnation: seen.incarnation,
+                })
             }
             response => Err(refused(nodes, &reply, &response, session, Code::Unavailable).with_lag(lag)),
         }

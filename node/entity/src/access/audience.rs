@@ -147,11 +147,6 @@ impl Audience {
         self.memberships().filter_map(|membership| Some((membership.ancestor?, membership.path)))
     }
 
-    /// True if a rule needs no state at all, so that it also holds for a deleted entity.
-    pub fn has_stateless_rule(&self) -> bool {
-        self.rules.iter().any(|rule| rule.memberships().next().is_none())
-    }
-
     /// True if a rule needs the state of the entity itself.
     pub fn names_own_field(&self) -> bool {
         self.named_fields().next().is_some()

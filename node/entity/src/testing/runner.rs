@@ -51,6 +51,8 @@ pub(super) struct Runner {
     /// True while the entity is deleted by its own expiry, or by that of an ancestor.
     pub(super) has_expired: bool,
     pub(super) erased_at: Option<Timestamp>,
+    /// The number of earlier entities with this id.
+    pub(super) predecessors: u32,
     /// Set while the entity is deleted, if its kind forgets.
     forgotten_at: Option<Timestamp>,
     /// True if the last command has used `run` or `read`, and changed nothing.
@@ -156,6 +158,7 @@ impl Runner {
             last_state: None,
             has_expired: false,
             erased_at: None,
+            predecessors: 0,
             forgotten_at: None,
             waits_for_relative: false,
             history: Vec::new(),
@@ -322,6 +325,7 @@ impl Runner {
         }
         (self.version, self.forgotten_at, self.erased_at, self.last_state) = (0, None, None, None);
         self.has_expired = false;
+        self.predecessors += 1;
         self.history.clear();
         self.own.clear();
         self.unanswered.clear();
@@ -402,6 +406,10 @@ impl Runner {
         let (written, again) = (parsed(json), parsed(&self.state_json()?));
         if !has_same_content(&written, &again) {
             return Err(Error::RoundTrip { written, again });
+        }
+        if !self.exists && self.version > 0 {
+            self.predecessors += 1;
+            self.unanswered.clear();
         }
         self.version += events.len() as Version;
         self.has_expired = false;

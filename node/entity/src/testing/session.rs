@@ -184,10 +184,8 @@ impl Session {
             None => self.caller.roles.contains("read"),
         };
         let seen_state = || parsed(&access.map_or_else(|| state.clone(), |access| access.shown_state(&state)));
-        let seen_event = |event: &EventBody| match access {
-            Some(access) => event_json(&runner.shown_event(&self.caller, access, event)),
-            None => event_json(event),
-        };
+        let seen_events =
+            || runner.shown_history(access.map(|access| &**access)).map(|event| event_json(&event)).collect::<Value>();
         Ok(json!({
             "events": effects.events.iter().map(event_json).collect::<Value>(),
             "reply": effects.reply.as_deref().map(parsed),
@@ -203,7 +201,7 @@ impl Session {
             "now": millis(runner.now),
             "timer": runner.timer.map(millis),
             "seenState": (may_read && runner.exists).then(seen_state),
-            "seenEvents": (may_read && runner.version > 0).then(|| runner.history.iter().map(seen_event).collect::<Value>()),
+            "seenEvents": (may_read && runner.version > 0).then(seen_events),
         }))
     }
 

@@ -2,7 +2,7 @@
 
 use berth_types::access::User;
 use berth_types::caller::{Claims, Roles};
-use berth_types::event::EventBody;
+use berth_types::event::{EventBody, is_tombstone};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -137,12 +137,10 @@ impl<E: Entity> Scenario<E> {
     #[track_caller]
     pub fn seen_events(&self) -> Option<Vec<(String, Value)>> {
         let access = self.filter().ok().filter(|_| self.runner.version > 0)?;
-        let seen = |event: &EventBody| {
-            let event =
-                access.map_or_else(|| event.clone(), |access| self.runner.shown_event(&self.caller, access, event));
+        let seen = |event: EventBody| {
             (String::from_utf8_lossy(&event.event_type).into_owned(), or_panic(serde_json::from_slice(&event.data)))
         };
-        Some(self.runner.history.iter().map(seen).collect())
+        Some(self.runner.shown_history(access).map(seen).collect())
     }
 
     /// The declarations by which the caller's reads are filtered, if they are. Fails if it may not read the entity.
@@ -177,12 +175,14 @@ impl Runner {
         Ok(true)
     }
 
-    /// An event as a reader sees it. Once the entity is deleted, only rules without fields show more than its tombstone.
-    pub(super) fn shown_event(&self, caller: &Caller, access: &Access, event: &EventBody) -> EventBody {
-        match self.exists || access.readers().includes_reader(caller.user(), &self.key, None, &[]) {
-            true => access.shown_event(self.kind.without_aliases(event).unwrap_or_else(|| event.clone())),
-            false => Shown::default().event(event.clone()),
-        }
+    /// The history as a reader sees it, who needs no rule if `access` is `None`. Up to the last deletion, a user sees only tombstones.
+    pub(super) fn shown_history<'a>(&'a self, access: Option<&'a Access>) -> impl Iterator<Item = EventBody> + 'a {
+        let deletion = self.history.iter().rposition(|event| is_tombstone(&event.event_type));
+        self.history.iter().enumerate().map(move |(place, event)| match access {
+            None => event.clone(),
+            Some(_) if !self.exists || Some(place) <= deletion => Shown::default().event(event.clone()),
+            Some(access) => access.shown_event(self.kind.without_aliases(event).unwrap_or_else(|| event.clone())),
+        })
     }
 
     /// The users who may run `command`, or delete the entity without one. `None` if the caller needs no rule.

@@ -5,7 +5,6 @@ pub(crate) mod exposure;
 mod histories;
 pub(crate) mod losses;
 mod messages;
-mod reopening;
 mod retiring;
 mod scripts;
 mod states;
@@ -153,7 +152,6 @@ impl Checks {
         walk.timers.finish()?;
         walk.messages()?;
         self.find_retired_ids(shard, progress)?;
-        self.find_reopened_histories(shard, progress)?;
         walk.previous.into_iter().for_each(Connection::release);
         Ok(())
     }

@@ -284,3 +284,14 @@ fn scenarios_hide_a_deleted_childs_events() {
     let seen = session.step(json!({ "step": "caller", "principal": "jwt:ann", "roles": ["use"] })).unwrap();
     assert_eq!([0, 1].map(|at| &seen["seenEvents"][at]["type"]), ["berth-hidden", "berth-deleted"]);
 }
+
+#[test]
+fn scenarios_hide_a_predecessors_events() {
+    let source = kind_with("() => set(1)", "access: [allow.read('anyone')], shownEvents: ['set']");
+    let mut session = Session::new(load(&crate::host(PATIENT), modules(&source)).unwrap(), "a", "x").unwrap();
+    go(&mut session, json!({})).unwrap();
+    session.step(json!({ "step": "delete" })).unwrap();
+    go(&mut session, json!({})).unwrap();
+    let seen = session.step(json!({ "step": "caller", "principal": "jwt:ann", "roles": ["use"] })).unwrap();
+    assert_eq!([0, 1, 2].map(|at| &seen["seenEvents"][at]["type"]), ["berth-hidden", "berth-deleted", "set"]);
+}

@@ -1,6 +1,6 @@
 //! Reads from the store what a round of decisions needs, so that deciding itself never waits.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -25,6 +25,7 @@ use crate::Shard;
 use crate::reads::origin;
 use crate::state::agenda::{CallKey, Erasure, Rows, is_backlogged};
 use crate::state::allowance::{Allowance, LOADED_BYTES_MAX};
+use crate::state::deletions::Deletions;
 use crate::state::entities::Resident;
 use crate::state::window::RowId;
 
@@ -95,10 +96,13 @@ impl Loader {
         let erases = queue.upcoming(count).filter_map(Queued::command).any(Command::may_erase);
         let has_due = erases && !self.shard.agenda(Rows::due(), 1).await?.is_empty();
 
+        let askers = self.changed_askers(queue, count);
+        let deletions = self.load_deletions(&askers).await?;
+
         // In a busy shard, memory usually has everything.
         if keys.is_empty() && rows.is_empty() && lookup.names.is_empty() && settled.is_empty() && senders.is_empty() {
-            let erased = self.load_erasures(queue, count, families).await?;
-            return Ok(Loaded { origin, has_due, erased, ..Loaded::default() });
+            let erased = self.load_erasures(queue, count, families, askers).await?;
+            return Ok(Loaded { origin, has_due, erased, deletions, ..Loaded::default() });
         }
 
         keys.sort_unstable();
@@ -110,7 +114,7 @@ impl Loader {
         let (entities, on_disk, outcomes, sequences) =
             try_join4(shard.load_within(keys, allowance), shard.keys(lookup), outcomes, sequences).await?;
         let agenda = if settled.is_empty() { HashMap::new() } else { self.shard.agenda_rows(settled).await? };
-        let erased = self.load_erasures(queue, count, families).await?;
+        let erased = self.load_erasures(queue, count, families, askers).await?;
         Ok(Loaded {
             origin,
             entities,
@@ -120,9 +124,37 @@ impl Loader {
             agenda,
             has_due,
             erased,
+            deletions,
             sequences,
             ..Loaded::default()
         })
+    }
+
+    /// The entities that get answers and may have changed since they asked, each with the earliest version at which it did. Most
+    /// have not changed, which saves the reads.
+    fn changed_askers(&self, queue: &CommandQueue, count: usize) -> BTreeMap<EntityKey, Version> {
+        let mut askers = BTreeMap::new();
+        for (key, asked) in queue.upcoming(count).filter_map(|queued| queued.internal()?.asker()) {
+            if !self.shard.resident(&key).is_some_and(|resident| resident.version == asked && !resident.deleted) {
+                let earliest = askers.entry(key).or_insert(asked);
+                *earliest = asked.min(*earliest);
+            }
+        }
+        askers
+    }
+
+    /// Leaves out the kinds whose ids only an erasure frees.
+    async fn load_deletions(
+        &self,
+        askers: &BTreeMap<EntityKey, Version>,
+    ) -> Result<HashMap<EntityKey, Deletions>, store::Error> {
+        let mut deletions = HashMap::new();
+        for (key, asked) in askers {
+            if !self.shard.has_lost(key) && !self.shard.retires_ids(key.kind()) {
+                deletions.insert(key.clone(), Box::pin(self.shard.deletions(key, asked.saturating_sub(1))).await?);
+            }
+        }
+        Ok(deletions)
     }
 
     async fn load_erasures(
@@ -130,23 +162,19 @@ impl Loader {
         queue: &mut CommandQueue,
         count: usize,
         families: &Families,
+        askers: BTreeMap<EntityKey, Version>,
     ) -> Result<HashMap<EntityKey, Erasure>, store::Error> {
         // An erasure's row stays until its messages are dropped. So for backlogs, one read replaces one per receiver.
         let has_backlogs =
             queue.upcoming(count).filter_map(|queued| queued.internal()?.settles()).any(|key| is_backlogged(key));
         let are_backlogs_clean = has_backlogs && self.shard.agenda(Rows::erased(), 1).await?.is_empty();
 
-        let mut receivers = BTreeSet::new();
+        let mut receivers: BTreeSet<_> = askers.into_keys().collect();
         for internal in queue.upcoming(count).filter_map(Queued::internal) {
             if !(are_backlogs_clean && internal.settles().is_some_and(|key| is_backlogged(key))) {
                 receivers.extend(internal.retried_receiver().iter().flat_map(EntityKey::lineage));
             }
             receivers.extend(families.erasable_with(internal));
-            // Most entities have not changed since they asked, which saves the read.
-            let is_unchanged = |key: &EntityKey, asked: Version| {
-                self.shard.resident(key).is_some_and(|resident| resident.version == asked && !resident.deleted)
-            };
-            receivers.extend(internal.asker().filter(|(key, asked)| !is_unchanged(key, *asked)).map(|(key, _)| key));
         }
 
         let mut erased = HashMap::new();
@@ -184,6 +212,8 @@ pub(super) struct Loaded {
     pub(super) has_due: bool,
     /// When the receivers of messages and their ancestors were erased, as far as that can drop a message.
     pub(super) erased: HashMap<EntityKey, Erasure>,
+    /// The deletions of the entities that get answers, since they have asked.
+    pub(super) deletions: HashMap<EntityKey, Deletions>,
     /// The rows of the commands' senders. Each is current unless a record of its sender is under way.
     pub(super) sequences: HashMap<Bytes, Option<Bytes>>,
     /// The time until which this round may wait for last states, once it has needed one.

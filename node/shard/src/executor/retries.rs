@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use berth_node_storage::record::{Fingerprint, KeyOrigin, Outcome, SequenceRow, Status};
-use berth_node_storage::store::without_reply;
+use berth_node_storage::store::{self, without_reply};
 use berth_shared::ids::{Term, Version};
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{ATTEMPT_OF_RETURNED_KEY, Refusal, Response};
@@ -194,6 +194,8 @@ impl Retries {
     ///
     /// Below an erased ancestor, the outcome loses its reply. The sweep blanks the stored one only later, and never reaches a child
     /// without events. Such a child's reply must therefore stay hidden after the ancestor's id is used again.
+    ///
+    /// An end user also loses the reply of a deleted entity whose id is used again, because the user's name may have passed on with it.
     fn answer_again(&self, term: Term, command: Command, earlier: Earlier, basis: &Basis) {
         let Earlier { outcome, version, decided_micros } = earlier;
         if !self.group.holds_lease(term) {
@@ -204,16 +206,21 @@ impl Retries {
         let needs_state = command.wants_state && outcome.status == Status::Accepted;
         let since_micros = decided_micros.filter(|_| version == 0 && command.key.has_parent());
         let may_be_erased = since_micros.is_some() || basis.shard.may_have_erased_ancestor(&command.key);
-        if !needs_state && !may_be_erased {
+        let may_be_replaced = command.needs_rule() && version > 0;
+        if !needs_state && !may_be_erased && !may_be_replaced {
             return command.answer.outcome(&outcome, version, None, true, seen);
         }
 
         // The rest reads the store, which must not hold up the executor.
         let shard = basis.shard.clone();
         basis.seams.spawner.spawn(async move {
-            let is_erased =
-                if may_be_erased { shard.has_erased_ancestor(&command.key, since_micros).await } else { Ok(false) };
-            match is_erased {
+            let is_withheld = async {
+                let is_erased = may_be_erased && shard.has_erased_ancestor(&command.key, since_micros).await?;
+                let is_replaced =
+                    may_be_replaced && shard.deletions(&command.key, version - 1).await?.replaced >= Some(version);
+                Ok::<_, store::Error>(is_erased || is_replaced)
+            };
+            match is_withheld.await {
                 _ if shard.has_lost(&command.key) => return command.answer.refuse_as_not_owner(),
                 Ok(true) => return command.answer.outcome(&without_reply(&outcome), version, None, true, seen),
                 Ok(false) if !needs_state => return command.answer.outcome(&outcome, version, None, true, seen),

@@ -33,6 +33,8 @@ pub struct Speculation {
     ahead: HashMap<EntityKey, (BatchNumber, View)>,
     /// The version of each entity's last erasure in flight. Its view may be of the next life already.
     erasures: HashMap<EntityKey, (BatchNumber, Version)>,
+    /// Likewise for its last tombstone of any sort.
+    deletions: HashMap<EntityKey, (BatchNumber, Version)>,
     /// Bounded by batches in flight × records per batch.
     running: HashMap<Scope, Running>,
     in_flight: VecDeque<BatchNumber>,
@@ -106,6 +108,11 @@ impl Speculation {
         self.erasures.get(entity).map(|(_, version)| *version)
     }
 
+    /// The version of the entity's last tombstone in flight.
+    pub(super) fn deleted_version(&self, entity: &EntityKey) -> Option<Version> {
+        self.deletions.get(entity).map(|(_, version)| *version)
+    }
+
     pub fn changes_rows(&self) -> bool {
         !self.rows.is_empty()
     }
@@ -151,6 +158,9 @@ impl Speculation {
         if matches!(view.life, Life::Erased | Life::Sweeping) {
             self.erasures.insert(key.clone(), (batch, view.version));
         }
+        if view.deleted {
+            self.deletions.insert(key.clone(), (batch, view.version));
+        }
         self.ahead.insert(key, (batch, view));
     }
 
@@ -169,6 +179,7 @@ impl Speculation {
         self.received.retain(|_, (last, _)| *last != batch);
         self.rows.retain(|_, (last, _)| *last != batch);
         self.erasures.retain(|_, (last, _)| *last != batch);
+        self.deletions.retain(|_, (last, _)| *last != batch);
 
         // An entity that a later batch changes too stays ahead of the machine.
         let mut joined = Vec::new();
@@ -195,6 +206,7 @@ impl Speculation {
     pub fn discard_views(&mut self) {
         self.ahead.clear();
         self.erasures.clear();
+        self.deletions.clear();
         self.wanted_since.clear();
         self.queried.clear();
         self.received.clear();

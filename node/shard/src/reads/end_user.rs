@@ -2,7 +2,8 @@
 //!
 //! The present state decides, also for the history and for past states. It is checked after the read and on the same replica, so
 //! even a stale one shows nothing that was written after a member's removal. That holds for the members of ancestors too, because a
-//! family shares one log. Of a deleted entity, those members see only the tombstone, which tells their open pages that it is gone.
+//! family shares one log. Of a deleted entity, users see only the tombstone, which tells their open pages that it is gone. That stays so
+//! when its id is used again.
 //!
 //! A script's states and events stay as the code of their time wrote them, so each is reduced by its own state version.
 
@@ -28,7 +29,7 @@ use crate::Shard;
 use crate::reads::family::Ancestors;
 use crate::reads::grounds::{self, Grounds};
 use crate::reads::polling::{Poll, Polled};
-use crate::reads::reader::{EntityState, Error, Reader};
+use crate::reads::reader::{EntityState, Error, Reader, Warrant};
 use crate::reads::wakers::Wakers;
 use crate::state::summary;
 
@@ -40,15 +41,15 @@ pub struct EndUser {
     pub claims: Claims,
     /// Set for a query or a listing that the states of ancestors must still allow.
     pending: Option<Arc<Pending>>,
-    /// True if the last poll has found that the user may see only a tombstone.
-    hides_events: bool,
+    /// The last poll has found that the user may see only the tombstones up to this version.
+    hidden_until: Version,
 }
 
 /// The part of an entity that a user may see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Sight {
     Content,
-    /// A rule on a field allows the user, but the entity does not exist. Or any rule does, but it has expired.
+    /// A rule allows the user, but the entity does not exist.
     Tombstone,
     Nothing,
 }
@@ -76,7 +77,7 @@ pub struct Present {
 
 impl EndUser {
     pub fn new(access: Arc<Access>, principal: &str, claims: Claims) -> Self {
-        Self { access, principal: principal.to_owned(), claims, pending: None, hides_events: false }
+        Self { access, principal: principal.to_owned(), claims, pending: None, hidden_until: 0 }
     }
 
     pub fn user(&self) -> User<'_> {
@@ -244,17 +245,25 @@ impl EndUser {
         let version = past.as_ref().map_or(0, |past| past.version);
         self.check_content(reader, key, Consistency::Stale, version).await?;
         self.check_past()?;
-        past.map(|past| EntityState { state: self.access.shown_at(past.state_version).state(&past.state), ..past })
+
+        let past = past?;
+        if reader.last_deletion(key, version).await? >= version {
+            return Err(Error::NotFound);
+        }
+        Ok(EntityState { state: self.access.shown_at(past.state_version).state(&past.state), ..past })
     }
 
     fn check_past(&self) -> Result<(), Error> {
         if self.access.shows_past() { Ok(()) } else { Err(Error::PastHidden) }
     }
 
-    /// True if a reader may see the state at `version`, because the kind shows its past or the entity has not changed since.
+    /// True if a reader may see the state at `version`: the entity has not changed since, or it was not deleted since and its kind
+    /// shows the past.
     pub async fn may_see_version(&self, reader: &Reader, key: &EntityKey, version: Version) -> bool {
-        self.access.shows_past()
-            || reader.present(key, Consistency::Stale, Duration::ZERO).await.is_ok_and(|now| now.version == version)
+        if self.access.shows_past() {
+            return reader.last_deletion(key, version).await.is_ok_and(|deletion| deletion <= version);
+        }
+        reader.present(key, Consistency::Stale, Duration::ZERO).await.is_ok_and(|now| now.version == version)
     }
 
     /// Like [`Reader::poll`]. The events must then pass [`Self::shown_events`]. A stranger waits as for an entity that does not
@@ -279,7 +288,10 @@ impl EndUser {
                 Ok(found) => {
                     let last = found.page.events.last().map_or(0, |event| event.version);
                     let (sight, version) = self.sight(reader, key, Consistency::Stale, last).await?;
-                    self.hides_events = sight != Sight::Content;
+                    self.hidden_until = match (sight, found.page.events.first()) {
+                        (Sight::Content, Some(first)) => reader.last_deletion(key, first.version).await?,
+                        _ => Version::MAX,
+                    };
                     match (sight == Sight::Nothing).then_some(version) {
                         None if after != poll.after => {
                             after = poll.after;
@@ -307,7 +319,7 @@ impl EndUser {
             let is_summary = event.event_type == SUMMARY;
             let state_version = if is_summary { summary::state_version(event) } else { state_version_of(&event.data) };
             let stored = EventBody { event_type: event.event_type.clone(), data: event.data.clone() };
-            let EventBody { event_type, data } = if self.hides_events {
+            let EventBody { event_type, data } = if event.version <= self.hidden_until {
                 nothing.event(stored)
             } else {
                 self.access.shown_event_at(stored, state_version)
@@ -354,18 +366,14 @@ impl EndUser {
         version_min: Version,
     ) -> Result<(Sight, Version), Error> {
         if self.may_read(key, None) {
-            if !reader.may_expire(key) {
-                return Ok((Sight::Content, version_min));
-            }
-
             let warrant = reader.warrant(consistency, Duration::ZERO).await?;
-            let has_expired = Box::pin(reader.is_deleted_by_expiry(key)).await;
+            let lineage = Box::pin(reader.lineage(key)).await;
             reader.confirm_key(warrant, key).await?;
-            return match has_expired {
-                // A tombstone never has the version 0, which stands for an unused id.
-                Ok(true) => Ok((Sight::Tombstone, version_min.max(1))),
-                Ok(false) => Ok((Sight::Content, version_min)),
-                Err(Error::NotFound) if version_min == 0 => Ok((Sight::Content, 0)),
+            return match lineage {
+                Ok(lineage) if lineage.is_deleted() => Ok((Sight::Tombstone, lineage.stored_version())),
+                Ok(lineage) if lineage.stored_version() > 0 => Ok((Sight::Content, version_min)),
+                Ok(_) | Err(Error::NotFound) if version_min == 0 => Ok((Sight::Content, 0)),
+                Ok(_) => Err(Error::NotFound),
                 Err(error) => Err(error),
             };
         }
@@ -431,6 +439,13 @@ impl Reader {
             }),
             Err(error) => Err(error),
         }
+    }
+
+    /// The version of the last deletion that was not undone. If there is none from `version` on, the result is lower than that.
+    async fn last_deletion(&self, key: &EntityKey, version: Version) -> Result<Version, Error> {
+        let deletions = Box::pin(self.shard.deletions(key, version.saturating_sub(1))).await;
+        self.confirm_key(Warrant::Replica, key).await?;
+        Ok(deletions?.last().unwrap_or(0))
     }
 }
 

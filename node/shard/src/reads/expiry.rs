@@ -9,7 +9,6 @@ use tokio::sync::oneshot;
 
 use berth_node_entity::erased::State;
 use berth_node_entity::script::Migrate;
-use berth_node_storage::record::metadata;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::running;
@@ -66,33 +65,6 @@ impl Reader {
             }
         }
         Err(self.unsettled_expiry())
-    }
-
-    /// False if the kinds of the entity and its ancestors are known to have no expiry. A kind in Rust does not declare that.
-    pub(super) fn may_expire(&self, key: &EntityKey) -> bool {
-        let registry = self.shard.registry();
-        key.lineage().any(|member| {
-            let script = registry.get(member.kind()).and_then(|kind| kind.script());
-            script.is_none_or(|script| script.definition().has_expiry())
-        })
-    }
-
-    /// True if an expiry has deleted the entity or an ancestor. One that is overdue is deleted first.
-    pub(super) async fn is_deleted_by_expiry(&self, key: &EntityKey) -> Result<bool, Error> {
-        for member in key.lineage() {
-            let resident = self.resident_of(&member).await?;
-            if resident.version == 0 && member == *key {
-                return Err(Error::NotFound);
-            }
-            if resident.version > 0 && resident.deleted {
-                let page =
-                    self.shard.events_within(&member, resident.version - 1, 1, 0).await?.ok_or(Error::NotFound)?;
-                if page.events.first().is_some_and(|last| metadata::decode(&last.metadata).cause == metadata::EXPIRED) {
-                    return Ok(true);
-                }
-            }
-        }
-        Ok(false)
     }
 
     /// Returns `None` if a script must run to tell, or if the kind fails.

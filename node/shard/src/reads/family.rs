@@ -97,6 +97,11 @@ impl Lineage {
         self.own.version
     }
 
+    /// True if the entity has a tombstone, or an ancestor has.
+    pub(super) fn is_deleted(&self) -> bool {
+        self.own.version > 0 && (self.own.deleted || self.is_orphan())
+    }
+
     pub(super) fn state(&self, reader: &Reader, key: &EntityKey) -> Result<EntityState, Error> {
         if self.is_orphan() { Err(Error::Deleted) } else { reader.state_of(key, self.own.clone()) }
     }

@@ -5,12 +5,15 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use berth_node_storage::record::metadata;
-use berth_node_storage::store::EventsPage;
+use berth_node_storage::store::{self, EventsPage, StoredEvent};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
-use berth_shared::protocol::message::{Consistency, ReadPosition};
+use berth_shared::protocol::access::HIDDEN;
+use berth_shared::protocol::message::{Consistency, OUTLINE_BYTES, ReadPosition, TOMBSTONE};
 use berth_shared::seam::BootInstant;
 
 use crate::reads::reader::{EntityState, Error, Reader, Warrant};
@@ -133,7 +136,10 @@ impl Reader {
     pub(super) async fn page(&self, key: &EntityKey, poll: &Poll) -> Result<Polled, Error> {
         let fresh_at = if poll.consistency == Consistency::Stale { self.fresh_at() } else { None };
         let warrant = self.warrant(poll.consistency, poll.patience).await?;
-        let page = self.shard.events_within(key, poll.after, poll.limit, poll.bytes_max).await;
+        let page = match poll.bytes_max == OUTLINE_BYTES as usize {
+            true => Box::pin(self.outline(key, poll.after)).await,
+            false => self.shard.events_within(key, poll.after, poll.limit, poll.bytes_max).await,
+        };
         let readable = self.readable(key).await;
         // Taken after the read, so that it covers everything in the page.
         let seen = self.shard.seen();
@@ -141,6 +147,21 @@ impl Reader {
         let (page, readable) = (page?, readable?);
         let page = page.and_then(|page| readable.part_of(page, poll.is_probe())).ok_or(Error::NotFound)?;
         Ok(Polled { page, seen, fresh_at })
+    }
+
+    /// See [`OUTLINE_BYTES`]. `None` if the entity has no events after this version.
+    async fn outline(&self, key: &EntityKey, after: Version) -> Result<Option<EventsPage>, store::Error> {
+        let deletions = self.shard.deletions(key, after).await?;
+        let blank = |version, is_tombstone| StoredEvent {
+            version,
+            time_micros: 0,
+            event_type: if is_tombstone { TOMBSTONE } else { HIDDEN }.into(),
+            data: "{}".into(),
+            metadata: Bytes::new(),
+        };
+        let replaced = deletions.replaced.map(|version| blank(version, true));
+        let events = replaced.into_iter().chain([blank(deletions.until, deletions.is_deleted)]).collect();
+        Ok((deletions.until > after).then_some(EventsPage { events, next: None }))
     }
 
     pub(crate) async fn warrant(&self, consistency: Consistency, patience: Duration) -> Result<Warrant, Error> {

@@ -12,6 +12,7 @@ use berth_node_entity::Timestamp;
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::message::ReadPosition;
 
+use super::deletions::Searches;
 use super::derived::wanted::Wanted;
 use super::fold_turns::FoldTurns;
 use super::key_range::Holding;
@@ -57,6 +58,7 @@ pub(crate) struct Local {
     /// For loads that replace a snapshot. Such a load may take one of `fold_turns` too.
     pub(super) refold_turns: FoldTurns,
     pub(super) fold_turns: FoldTurns,
+    pub(super) searches: Mutex<Searches>,
     /// Held while a batch is prepared and applied, and for each background write of derived rows. The index keys and histories
     /// that were read for the batch thus stay current. Not used without definitions.
     pub(crate) deriving: tokio::sync::Mutex<()>,
@@ -90,6 +92,7 @@ impl Local {
             verification_changed: Notify::new(),
             refold_turns: FoldTurns::default(),
             fold_turns: FoldTurns::default(),
+            searches: Mutex::default(),
             deriving: tokio::sync::Mutex::default(),
             backfilling: tokio::sync::Mutex::default(),
             wanted_families: Mutex::default(),

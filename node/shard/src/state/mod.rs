@@ -7,6 +7,7 @@ mod agenda_waits;
 pub(crate) mod allowance;
 pub(crate) mod announced;
 mod applying;
+pub(crate) mod deletions;
 pub mod derived;
 pub(crate) mod dropped_results;
 pub mod entities;

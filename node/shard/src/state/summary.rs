@@ -40,7 +40,7 @@ struct Metadata {
     /// Set if the last of the removed events was a migration; see [`updated`].
     #[serde(skip_serializing_if = "Option::is_none")]
     updated_micros: Option<u64>,
-    /// Set for the tombstone of an expiry, which must go on hiding the histories of descendants from end users.
+    /// Set for the tombstone of an expiry, after which a late user gets another refusal than after a deletion.
     #[serde(skip_serializing_if = "Option::is_none")]
     cause: Option<String>,
 }

@@ -325,6 +325,33 @@ async fn a_retry_meets_an_erasure_that_is_not_applied_yet() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_answer_never_reaches_a_successor() {
+    for in_flight in 0..=2 {
+        let stage = stage().await;
+        let answer = async |number: u128, version: u64| {
+            let row = json!({
+                "from": "job/1", "version": version, "place": 0, "to": "counter/a", "command": "add", "body": { "by": 10 },
+                "left": 9, "answers": true, "ifExists": true,
+            });
+            receive(&stage, number - 1, number, row.to_string().as_bytes());
+            stage.seams.spawner.sleep(Duration::from_millis(10)).await;
+            pass(&stage, Duration::from_secs(1)).await;
+            assert_eq!(last_received(&stage), number);
+            stage.counter("a").await.unwrap().0
+        };
+        let steps = [Ask::increment("a"), Ask::delete("counter", "a"), Ask::increment("a")];
+        let (applied, pending) = steps.split_at(steps.len() - in_flight);
+        for step in applied {
+            stage.run(step.clone()).await;
+        }
+        stage.send_all(pending.to_vec()).await;
+
+        // The second message was sent by the deleting decision itself.
+        assert_eq!([answer(1, 1).await, answer(2, 2).await, answer(3, 3).await], [3, 3, 4], "{in_flight}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_chain_ends_after_a_million_steps_that_answer_and_send() {
     let stage = stage_with(reacting(1)).await;
     for _ in 0..2 {

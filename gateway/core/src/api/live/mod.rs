@@ -155,7 +155,7 @@ impl<N: Nodes> Api<N> {
         // Without a secret, no node is asked.
         issue(None)?;
         let _permits = self.operations.entrance.admit_read(key)?;
-        let token = issue(succession::version_for_token(&self.operations.forward, key, traceparent).await?)?;
+        let token = issue(Some(succession::version_for_token(&self.operations.forward, key, traceparent).await?))?;
 
         let json = format!("{{\"accessToken\":\"{token}\",\"expiresIn\":{}}}", STREAM_TOKEN_LIFE.as_secs());
         let mut response = answer::json_response(json.into());

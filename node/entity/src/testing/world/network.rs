@@ -58,6 +58,8 @@ pub(in crate::testing) struct Letter {
     /// Set if its time was in the future when it was sent. Such a message holds up no other.
     pub(in crate::testing) postponed: Option<Timestamp>,
     sent: Timestamp,
+    /// The number of predecessors of the sender. An answer has that of the entity that has asked.
+    predecessors: u32,
 }
 
 impl Rules {
@@ -243,11 +245,15 @@ impl Network {
     }
 
     fn deliver(&mut self, place: usize) -> Result<(), Stop> {
-        let Some(Letter { from, to, message, details, postponed, sent }) = self.letters.remove(place) else {
+        let Some(Letter { from, to, message, details, postponed, sent, predecessors }) = self.letters.remove(place)
+        else {
             return Ok(());
         };
         self.now = self.now.max(postponed.unwrap_or_default());
-        let (outcome, effects) = match self.is_erased_since(sent, &from, &to) {
+        // Unique values have their own rule for late answers.
+        let is_of_value = [&from, &to].iter().any(|key| key.kind() == UniqueValue::KIND);
+        let is_for_predecessor = details.is_some() && !is_of_value && predecessors != self.predecessors(&to);
+        let (outcome, effects) = match is_for_predecessor || self.is_erased_since(sent, &from, &to) {
             true => (Outcome::Rejected("failed".to_owned()), Effects::default()),
             false => self.decide(&to, |runner, effects| runner.handle(&from, &message, details, effects))?,
         };
@@ -261,9 +267,14 @@ impl Network {
                 details,
                 postponed: None,
                 sent: self.now,
+                predecessors,
             });
         }
         self.conclude(&to, effects)
+    }
+
+    fn predecessors(&self, key: &EntityKey) -> u32 {
+        self.entities.runners.get(key).map_or(0, |runner| runner.predecessors)
     }
 
     /// True if one erasure has removed both entities of a family since one of them has sent a message. The messages of the erasing
@@ -312,6 +323,7 @@ impl Network {
                     details: None,
                     postponed,
                     sent: self.now,
+                    predecessors: self.predecessors(&from),
                 });
             }
         }

@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use berth_node_entity::Entity;
+use berth_node_entity::system::unique::UniqueValue;
 use berth_node_storage::record::AgendaChange;
 use berth_shared::ids::Term;
 use berth_shared::key::EntityKey;
@@ -218,11 +220,20 @@ fn check_backlog_order(basis: &Basis, key: &[u8]) -> Result<(), Undecided> {
     Ok(())
 }
 
-/// Drops an answer if the entity that has asked was erased since, so that it never reaches a successor under that id.
+/// Drops an answer if the entity that has asked was erased since, or has a successor under its id.
 fn check_answer(basis: &Basis, internal: &InternalCommand, loaded: &Loaded) -> Result<(), Undecided> {
     let Some((asker, asked)) = internal.asker() else { return Ok(()) };
     let erased = basis.speculation.erased_version(&asker).max(loaded.erased.get(&asker).map(|it| it.version));
-    if erased.is_some_and(|erased| erased >= asked) { Err(Undecided::Discarded) } else { Ok(()) }
+
+    let applied = loaded.deletions.get(&asker);
+    let replaced = match basis.speculation.view(&asker) {
+        // An undeletion in flight counts too. The answer has then come while the entity was still deleted.
+        Some(view) if !view.deleted => basis.speculation.deleted_version(&asker).max(applied.and_then(|it| it.last())),
+        _ => applied.and_then(|it| it.replaced),
+    };
+    // The entity of a unique value stands for that value, however often it is deleted.
+    let replaced = replaced.filter(|_| asker.kind() != UniqueValue::KIND);
+    if erased.max(replaced) >= Some(asked) { Err(Undecided::Discarded) } else { Ok(()) }
 }
 
 /// Keeps a message behind the parked ones between the same two entities. The results of calls have no order.

@@ -99,16 +99,6 @@ impl Shard {
         self.scan(move || stored::reusable_ids(&store, id, (&registry, kind), after)).await
     }
 
-    /// See [`stored::expired_ids`].
-    pub async fn expired_ids(
-        &self,
-        kind: &'static str,
-        after: String,
-    ) -> Result<(Vec<EntityKey>, Option<String>), store::Error> {
-        let (store, id) = (self.store.clone(), self.id);
-        self.scan(move || stored::expired_ids(&store, id, kind, after)).await
-    }
-
     /// The passes that run or have left entities behind, by kind.
     pub fn migrations(&self) -> Vec<(String, MigrationMark)> {
         let (kinds, machine) = (self.kinds(), self.machine());

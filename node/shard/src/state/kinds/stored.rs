@@ -1,9 +1,8 @@
-//! Finds the kinds that have entities in a shard, the ids that child kinds retire, and those that have expired. It blocks.
+//! Finds the kinds that have entities in a shard, and the ids that child kinds retire. It blocks.
 
 use std::collections::BTreeSet;
 
 use berth_node_entity::Registry;
-use berth_node_storage::record::metadata;
 use berth_node_storage::store::{Error, ShardView, Span, Store, StoredEvent};
 use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
@@ -43,25 +42,18 @@ pub fn reusable_ids(
     (kinds, kind): (&Registry, &str),
     after: String,
 ) -> Result<(Vec<EntityKey>, Option<String>), Error> {
-    deleted_ids(store, shard, kind, after, |_, key| Ok(!has_descendants(store, shard, kinds, key)?))
-}
+    let span = Span { kind: kind.to_owned(), prefix: String::new() };
+    let page = store.list_all(&span, &[(shard, after)], PAGE_ROWS_MAX)?.pop().unwrap_or_default();
+    let view = store.shard_view(shard)?;
 
-/// Like [`reusable_ids`], for the entities whose history is hidden because they or an ancestor have expired.
-pub fn expired_ids(
-    store: &Store,
-    shard: ShardId,
-    kind: &str,
-    after: String,
-) -> Result<(Vec<EntityKey>, Option<String>), Error> {
-    deleted_ids(store, shard, kind, after, |view, key| {
-        for member in key.lineage() {
-            let tombstone = tombstone(view, &member)?;
-            if tombstone.is_some_and(|last| metadata::decode(&last.metadata).cause == metadata::EXPIRED) {
-                return Ok(true);
-            }
+    let mut found = Vec::new();
+    for key in page.entities.iter().filter_map(|(id, _)| EntityKey::new(kind, id).ok()) {
+        let is_deleted = tombstone(&view, &key)?.is_some_and(|last| !last.is_erasure());
+        if is_deleted && !has_descendants(store, shard, kinds, &key)? {
+            found.push(key);
         }
-        Ok(false)
-    })
+    }
+    Ok((found, page.more_after))
 }
 
 /// True if the entity's last event has erased it.
@@ -73,25 +65,6 @@ pub fn is_erased(view: &ShardView, key: &EntityKey) -> Result<bool, Error> {
 fn tombstone(view: &ShardView, key: &EntityKey) -> Result<Option<StoredEvent>, Error> {
     let Some((version, true)) = view.version(key)? else { return Ok(None) };
     Ok(view.events(key, version - 1, 1, 1)?.and_then(|mut page| page.events.pop()))
-}
-
-/// Of one page of a kind's ids, the wanted ones that are deleted and not erased.
-fn deleted_ids(
-    store: &Store,
-    shard: ShardId,
-    kind: &str,
-    after: String,
-    is_wanted: impl Fn(&ShardView, &EntityKey) -> Result<bool, Error>,
-) -> Result<(Vec<EntityKey>, Option<String>), Error> {
-    let (span, mut found) = (Span { kind: kind.to_owned(), prefix: String::new() }, Vec::new());
-    let page = store.list_all(&span, &[(shard, after)], PAGE_ROWS_MAX)?.pop().unwrap_or_default();
-    let view = store.shard_view(shard)?;
-    for key in page.entities.iter().filter_map(|(id, _)| EntityKey::new(kind, id).ok()) {
-        if tombstone(&view, &key)?.is_some_and(|last| !last.is_erasure()) && is_wanted(&view, &key)? {
-            found.push(key);
-        }
-    }
-    Ok((found, page.more_after))
 }
 
 fn has_entity(store: &Store, (shard, view): (ShardId, &ShardView), span: &Span) -> Result<bool, Error> {
