@@ -1,4 +1,5 @@
-//! Erasure markers: small objects that say which entities were erased, and when. Restores and rewrites go by them.
+//! Erasure markers: small objects that say which entities were erased, and when. Restores and rewrites go by them. An erasure also
+//! covers the entity's descendants, because those that were forgotten before it get no marker of their own.
 //!
 //! A marker is a JSON object by `kind/id`. A value is the time of the erasure, or since cluster version 13, for a replicated kind,
 //! `{"micros":17,"tombstone":"..."}` with the data of the tombstone. That data has the entity's generation, without which a region
@@ -20,7 +21,7 @@ use berth_shared::planted::{self, Bug};
 use berth_shared::protocol::message::ERASED;
 use berth_shared::seam::Seams;
 
-use super::index::Mentions;
+use super::index::{Mentions, ancestors_of};
 use super::pack::Key;
 use super::{Error, Location, names};
 
@@ -72,14 +73,24 @@ impl Erasures {
         self.0.len()
     }
 
-    /// True if the entity was erased after this time.
+    /// True if the entity or an ancestor was erased after this time.
     pub(super) fn covers(&self, entity: &str, time_micros: u64) -> bool {
-        self.0.get(entity).is_some_and(|erased| time_micros < erased.micros())
+        self.covering(entity, time_micros).is_some()
     }
 
-    /// The tombstone that takes the place of the entity's events of this time, if it was erased later.
+    /// The tombstone that takes the place of the entity's events of this time, if it or an ancestor was erased later.
     pub(super) fn tombstone(&self, entity: &str, time_micros: u64) -> Option<EventBody> {
-        self.0.get(entity).filter(|erased| time_micros < erased.micros()).map(Erasure::tombstone)
+        self.covering(entity, time_micros).map(Erasure::tombstone)
+    }
+
+    /// The time of the entity's own erasure.
+    pub(super) fn time_of(&self, entity: &str) -> Option<u64> {
+        self.0.get(entity).map(Erasure::micros)
+    }
+
+    fn covering(&self, entity: &str, time_micros: u64) -> Option<&Erasure> {
+        let later = |entity: &str| self.0.get(entity).filter(|erased| time_micros < erased.micros());
+        later(entity).or_else(|| ancestors_of(entity).find_map(|ancestor| later(ancestor.as_str())))
     }
 
     /// The time of the last erasure in each of the `founded` first shards, their descendants included.
@@ -275,5 +286,13 @@ mod tests {
         assert_eq!(read.tombstone("cart/a", 8), Some(EventBody::erasure()));
         assert_eq!(read.tombstone("crdt-set/b", 6).unwrap().data, data);
         assert_eq!(read.tombstone("crdt-set/b", 7), None);
+    }
+
+    #[test]
+    fn an_erasure_covers_only_earlier_descendants() {
+        let erasures: Erasures = serde_json::from_str(r#"{"org/a":9,"org.team/a/1":3}"#).unwrap();
+        let entities = ["org.team/a/1", "org.team.note/a/1/1", "org.team/ab/1", "org/a/1", "other.team/a/1"];
+        assert_eq!(entities.map(|entity| erasures.covers(entity, 8)), [true, true, false, false, false]);
+        assert!(!erasures.covers("org.team/a/1", 9), "it belongs to the next entity with that id");
     }
 }

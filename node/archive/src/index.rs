@@ -13,6 +13,7 @@ use berth_node_storage::journal::{Entry, Payload};
 use berth_node_storage::record::AgendaChange;
 use berth_node_storage::store::SnapshotItem;
 use berth_shared::ids::ShardId;
+use berth_shared::key::EntityKey;
 
 use super::{Error, Location, coverage, names};
 
@@ -41,7 +42,7 @@ impl Mentions {
         self.0.is_empty()
     }
 
-    /// Adds events or the state of an entity, or a message from it, to it, or to an id below it.
+    /// Adds events, states or messages of an entity, or of an id below it.
     pub(super) fn entity(&mut self, entity: &str) {
         self.add(0, entity.as_bytes());
     }
@@ -66,7 +67,7 @@ impl Mentions {
         for entry in entries {
             let Payload::Batch(batch) = &entry.payload else { continue };
             for record in batch.records() {
-                self.entity(record.key.as_str());
+                self.lineage(record.key.as_str());
                 record.agenda.iter().flat_map(|agenda| &agenda.rows).for_each(|change| self.change(shard, change));
             }
         }
@@ -74,8 +75,8 @@ impl Mentions {
 
     pub(super) fn part(&mut self, shard: ShardId, founded: u16, part: &SnapshotItem) {
         match part {
-            SnapshotItem::Entity(change) => self.entity(change.key.as_str()),
-            SnapshotItem::Key(name, _) => self.entity(name.entity.as_str()),
+            SnapshotItem::Entity(change) => self.lineage(change.key.as_str()),
+            SnapshotItem::Key(name, _) => self.lineage(name.entity.as_str()),
             SnapshotItem::Outcome(_) => self.outcomes(coverage::founder_of(shard, founded)),
             SnapshotItem::Agenda(change) => self.change(shard, change),
         }
@@ -84,14 +85,15 @@ impl Mentions {
     fn change(&mut self, shard: ShardId, change: &AgendaChange) {
         match change.row.as_deref().map(Envelope::read) {
             None => self.removal(shard, &change.key),
-            Some(Some(envelope)) => {
-                // A receiver that does not exist yet gets no erasure of its own.
-                let ancestors = envelope.receiver().into_iter().flat_map(|receiver| receiver.ancestors());
-                ancestors.for_each(|ancestor| self.entity(ancestor.as_str()));
-                [envelope.from, envelope.to].iter().for_each(|entity| self.entity(entity));
-            }
+            Some(Some(envelope)) => [envelope.from, envelope.to].iter().for_each(|entity| self.lineage(entity)),
             Some(None) => {}
         }
+    }
+
+    /// An entity that is forgotten, or does not exist yet, gets no erasure of its own when an ancestor is erased.
+    fn lineage(&mut self, entity: &str) {
+        self.entity(entity);
+        ancestors_of(entity).for_each(|ancestor| self.entity(ancestor.as_str()));
     }
 
     fn add(&mut self, seed: u64, bytes: &[u8]) {
@@ -118,6 +120,12 @@ impl Unindexed {
         }
         Ok(())
     }
+}
+
+/// The ancestors of the entity `kind/id`.
+pub(super) fn ancestors_of(entity: &str) -> impl Iterator<Item = EntityKey> + use<> {
+    let child = entity.split_once('/').filter(|(kind, _)| kind.contains('.'));
+    child.and_then(|(kind, id)| EntityKey::new(kind, id).ok()).into_iter().flat_map(|key| key.ancestors())
 }
 
 /// Returns the names of the objects that are known to hold nothing of `wanted`.
@@ -184,5 +192,26 @@ mod tests {
         all.outcomes(ShardId(3));
         all.removal(ShardId(3), b"key");
         assert_eq!(all.0, BTreeSet::from([0xd06b_df0d, 0xb345_17d6, 0x6018_f7a1]));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_node_storage::store::EntityChange;
+
+    use super::*;
+
+    #[test]
+    fn a_part_with_a_child_mentions_its_ancestors() {
+        let child = EntityKey::new("org.team.note", "a/1/2").unwrap();
+        let mut held = Mentions::default();
+        held.part(ShardId(0), 1, &SnapshotItem::Entity(EntityChange::forgetting(child)));
+
+        let is_held = |entity| {
+            let mut wanted = Mentions::default();
+            wanted.entity(entity);
+            wanted.0.is_subset(&held.0)
+        };
+        assert_eq!(["org/a", "org.team/a/1", "org.team/a/2"].map(is_held), [true, true, false]);
     }
 }

@@ -125,10 +125,8 @@ impl<'a> Redactor<'a> {
                 }
                 Messages::All => true,
             };
-        let is_erased = |entity: &str| self.erasures.covers(entity, envelope.stored_micros(number));
         let is_purge = CallKey::read(key).is_some_and(|call| call.is_purge);
-        let mut ancestors = envelope.receiver().into_iter().flat_map(|receiver| receiver.ancestors());
-        let is_dropped = !is_purge && (is_erased(&envelope.to) || ancestors.any(|key| is_erased(key.as_str())));
+        let is_dropped = !is_purge && self.erasures.covers(&envelope.to, envelope.stored_micros(number));
         (may_go || is_dropped).then(|| envelope.erased())
     }
 

@@ -1,5 +1,6 @@
 //! Lets the restored cluster erase the descendants of erased entities. A restore to a time before an erasure has that entity erased,
-//! but no row for its sweep. If the archive ends before the sweep did, some descendants have no marker, and would keep their data.
+//! but no row for its sweep. Its marker covers the descendants too, but an earlier release has rewritten the archive without them, and
+//! they would keep their data if that marker is lost.
 
 use std::collections::BTreeMap;
 

@@ -2,12 +2,15 @@
 //! the feed may have passed those events long ago. So each entity gets a new tombstone after the shard's break, where
 //! every reader finds it without going back.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
+use berth_node_shard::kinds::stored::is_erased;
 use berth_node_storage::record::EventBody;
-use berth_node_storage::store::{self, Changes, EntityChange, RowBounds, StoredEvent};
-use berth_shared::ids::Version;
-use berth_shared::key::{EntityKey, segments_of};
+use berth_node_storage::store::{self, Changes, EntityChange, RowBounds, Span, Store, StoredEvent};
+use berth_shared::ids::{ShardId, Version};
+use berth_shared::key::{EntityKey, is_ancestor_kind, segments_of};
 
 use super::{Failed, Restored, Target};
 use crate::source::Source;
@@ -53,6 +56,8 @@ async fn find(restored: &Restored, source: &Source, target: &Target) -> Result<V
     let keys = source.erasures.after(since_micros, restored.part).into_iter();
     let mut marked: Vec<_> =
         keys.filter_map(|key| Some((source.erasures.tombstone(key.as_str(), since_micros)?, key))).collect();
+    let descendants = unmarked_descendants(restored, source, target).await?;
+    marked.extend(descendants.into_iter().map(|key| (EventBody::erasure(), key)));
     if marked.is_empty() {
         return Ok(Vec::new());
     }
@@ -71,6 +76,49 @@ async fn find(restored: &Restored, source: &Source, target: &Target) -> Result<V
         Ok::<_, store::Error>(found)
     };
     target.seams.spawner.blocking(read).await
+}
+
+/// The entities that only the erasure of an ancestor has redacted. They were forgotten before it, or the archive ends before its sweep.
+async fn unmarked_descendants(
+    restored: &Restored,
+    source: &Source,
+    target: &Target,
+) -> Result<BTreeSet<EntityKey>, store::Error> {
+    let (store, shard) = (target.store.clone(), restored.shard);
+    let ancestors = source.erasures.after(0, restored.part);
+    if ancestors.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+
+    let erased = target.seams.spawner.blocking(move || erased_below(&store, shard, &ancestors)).await?;
+    let is_unmarked = |(key, last_micros): &(EntityKey, u64)| {
+        source.erasures.covers(key.as_str(), *last_micros) && source.erasures.time_of(key.as_str()) < Some(*last_micros)
+    };
+    Ok(erased.into_iter().filter(is_unmarked).map(|(key, _)| key).collect())
+}
+
+/// The descendants of these entities whose last event is an erasure, each with the time of that event. Blocks.
+fn erased_below(store: &Store, shard: ShardId, ancestors: &[EntityKey]) -> Result<Vec<(EntityKey, u64)>, store::Error> {
+    let view = store.shard_view(shard)?;
+    let mut found = Vec::new();
+    for kind in view.kinds()? {
+        for ancestor in ancestors.iter().filter(|ancestor| is_ancestor_kind(ancestor.kind(), &kind)) {
+            let span = Span { kind: kind.clone(), prefix: format!("{}/", ancestor.id()) };
+            let mut next = Some(String::new());
+            while let Some(after) = next {
+                let page = store.list_all(&span, &[(shard, after)], ENTITIES_AT_ONCE)?.pop().unwrap_or_default();
+                let keys: Vec<_> = page.entities.iter().filter_map(|(id, _)| EntityKey::new(&kind, id).ok()).collect();
+                let heads = store.entity_heads(shard, &keys)?;
+                for (key, head) in keys.into_iter().zip(heads) {
+                    if is_erased(&view, &key)? {
+                        found.extend(head.map(|head| (key, head.last_event_time_micros)));
+                    }
+                }
+                next = page.more_after;
+            }
+        }
+    }
+    Ok(found)
 }
 
 impl Erased {

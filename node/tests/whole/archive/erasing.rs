@@ -1,9 +1,13 @@
 //! Erased entities leave the archive, and everything else in it stays.
 
 use berth_node::archive::{Requests, maintain};
+use berth_shared::key::EntityKey;
 use berth_shared::telemetry::Counter;
+use serde_json::json;
 
+use super::routed::{at, restored_histories};
 use super::*;
+use crate::rollbacks::{Shop, order};
 
 /// In the events and the stored state of a document.
 const TEXT: &str = "a secret of the diary";
@@ -114,6 +118,52 @@ async fn an_erased_entity_leaves_the_archive_and_no_restore_revives_it() {
     assert_eq!(hashes(try_out(archive, Some(before), &seams).await.unwrap()), whole);
     stays_erased(archive, before, SHARDS, &seams).await;
     assert!(contains(&diary(archive, Restore::Latest, SHARDS, &seams).await, "a new life"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_forgotten_child_is_erased_with_its_parent() {
+    const KEPT: &str = "a note of another order";
+    let folder = tempfile::tempdir().unwrap();
+    let archive = folder.path();
+    let mut shop = Shop::start(|config| {
+        config.archive.url = Some(archive.display().to_string());
+        config.store.forced_trim_interval = Some(Duration::from_secs(1));
+    })
+    .await;
+    let seams = shop.0.seams.clone();
+    let field = "text: t.optional(t.string())";
+    let mut release = order(field, "");
+    release["modules"]["note.js"] = order(field, "name: 'order.note', forgetAfter: '1s'")["modules"]["order.js"].take();
+    shop.deploy(release).await;
+
+    for id in ["a", "b"] {
+        shop.put(id, json!({})).await;
+    }
+    let notes = ["a/1", "b/1"].map(|id| EntityKey::new("order.note", id).unwrap());
+    for (note, text) in notes.iter().zip([TEXT, KEPT]) {
+        assert_eq!(shop.run(&format!("{note}/put"), json!({ "text": text })).await.status, 200);
+    }
+    seams.spawner.sleep(ARCHIVED_WITHIN).await;
+    let before = seams.clock.wall_micros();
+    for note in &notes {
+        assert_eq!(shop.status("DELETE", note.as_str(), &[]).await, 204);
+        shop.0.until("the note is forgotten", async || shop.status("GET", note.as_str(), &[]).await == 404).await;
+    }
+    assert_eq!(shop.status("DELETE", "order/a?erase=true", &[]).await, 204);
+    seams.spawner.sleep(ARCHIVED_WITHIN).await;
+    shop.0.stop(0).await;
+
+    assert!(!having(archive, TEXT).is_empty(), "nothing is rewritten yet");
+    for hours in [0, 25] {
+        let (histories, restored) = restored_histories(archive, at(before), notes.iter(), &seams).await.unwrap();
+        let has = |note, text| histories[note].iter().any(|(_, data)| contains(data, text));
+        assert_eq!([has(&notes[0], TEXT), has(&notes[1], KEPT)], [false, true]);
+        let erased: Vec<_> = restored.iter().flat_map(|shard| &shard.erased_later).map(EntityKey::as_str).collect();
+        assert_eq!(erased, ["order/a", "order.note/a/1"], "readers of the feed must learn of both");
+
+        maintain_after(hours, archive, clusters(archive)[0], &seams).await;
+        assert!(having(archive, TEXT).is_empty() && !having(archive, KEPT).is_empty());
+    }
 }
 
 #[tokio::test(start_paused = true)]

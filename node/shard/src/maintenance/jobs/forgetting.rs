@@ -15,7 +15,7 @@ use berth_shared::planted::{self, Bug};
 
 use crate::maintenance::driver::{AgreedClock, Job, Next, Pace, Room, Wait};
 use crate::messaging::dropping::drop_messages;
-use crate::state::agenda::{Envelope, Floor, Rows, entity_of, number_of};
+use crate::state::agenda::{Envelope, Floor, Rows, Sweep, entity_of, number_of};
 use crate::table::Replica;
 
 /// Heads per read of the store.
@@ -171,7 +171,7 @@ fn list(
     let mut found = Tombstones::new();
     'entities: for (key, head) in keys.into_iter().zip(heads) {
         let Some(head) = head.filter(|head| head.deleted || planted::is(Bug::ForgetLiveEntity)) else { continue };
-        if head.last_event_time_micros >= before_micros {
+        if head.last_event_time_micros >= before_micros || awaits_erasure(store, shard, &key)? {
             continue;
         }
         for kind in &child_kinds {
@@ -183,6 +183,18 @@ fn list(
         found.insert(key, Floor { version: head.version, time_micros: head.last_event_time_micros });
     }
     Ok((found, page.more_after))
+}
+
+/// True while the sweep of an erased ancestor runs. The entity needs its own erasure from that, because the ancestor's does not cover
+/// the archive's later snapshots. Blocks.
+fn awaits_erasure(store: &Store, shard: ShardId, key: &EntityKey) -> Result<bool, store::Error> {
+    for ancestor in key.ancestors() {
+        let rows = store.agenda(shard, &Sweep::prefix_of(&ancestor), &[], usize::MAX)?;
+        if rows.iter().any(|(key, row)| Sweep::read(key, row).is_some_and(|sweep| sweep.erases)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Drops the stored messages that were meant for these entities, so that none reaches the next entity with that id.
