@@ -167,6 +167,8 @@ fn search(header: Header, body: &[u8], wanted: &Mentions) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use berth_node_storage::store::EntityChange;
+
     use super::*;
 
     fn mentions(entities: &[&str]) -> Mentions {
@@ -193,13 +195,6 @@ mod tests {
         all.removal(ShardId(3), b"key");
         assert_eq!(all.0, BTreeSet::from([0xd06b_df0d, 0xb345_17d6, 0x6018_f7a1]));
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use berth_node_storage::store::EntityChange;
-
-    use super::*;
 
     #[test]
     fn a_part_with_a_child_mentions_its_ancestors() {
