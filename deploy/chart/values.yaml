@@ -333,8 +333,9 @@ nodes:
   # node's data. With persistence it keeps its replicas, and stops within 30 s, unless a shard would lose its quorum because another node is
   # away.
   terminationGracePeriodSeconds: 21600
-  # How long a stopping node waits for a successor if all other nodes are stopping too, as when all pods are deleted at once. New pods must
-  # start within this time, or the data is lost with the old ones. It is also how long an uninstall takes.
+  # Without volumes: how long a stopping node keeps voting and waits for a new pod, if no other node can take its replicas, as with one of
+  # three. Keep it above the time that a pod takes to start. If all pods are deleted at once and no new ones start within this time, the
+  # data is lost with them. It is also how long an uninstall takes.
   successorWait: 60s
   # An existing ServiceAccount, for access to the archive by the pods' identity.
   serviceAccountName: ""
