@@ -111,7 +111,8 @@ peer:
     existingSecret: ""
     # A separate Secret for gateways. Without it, they use the same one as nodes.
     gatewaysExistingSecret: ""
-    # DNS names, one of which the certificate of the other side must have. Without any, every certificate of ca.crt is accepted.
+    # DNS names, one of which the certificate of the other side must have. They are required, unless the release already runs
+    # without them. ["*"] accepts every certificate of ca.crt.
     names: []
 
 # Who may use the public port.

@@ -38,7 +38,7 @@ def switch_on_mtls(release: Release) -> None:
     with tempfile.TemporaryDirectory() as folder:
         write_certificates(Path(folder), "DNS:pod")
         secret = create_secret(release, "peers", *(Path(folder, name) for name in ("tls.crt", "tls.key", "ca.crt")))
-    values = [VOLUMES, f"peer.mtls.existingSecret={secret}"]
+    values = [VOLUMES, f"peer.mtls.existingSecret={secret}", "peer.mtls.names={pod}"]
     release.refuses("upgrade", [*values, "peer.security=mtls"], "peer.mtls.permissive=true")
     release.refuses("upgrade", [VOLUMES, f"gateways.tls.existingSecret={secret}"], "force.scheme=https")
     with load(release):

@@ -68,11 +68,20 @@ Sets .berthServing to a list with the pods of nodes and gateways that are ready,
   value: /etc/berth/peer/tls.key
 - name: BERTH_PEER__CA_FILE
   value: /etc/berth/peer/ca.crt
-{{- with .mtls.names }}
+{{- if and .mtls.names (not (has "*" .mtls.names)) }}
 - name: BERTH_PEER__NAMES
-  value: {{ toJson . | quote }}
+  value: {{ toJson .mtls.names | quote }}
 {{- end }}
 {{- end }}
+{{- end -}}
+
+{{/* Refuses to trust a whole CA by accident, because it may sign for other services too. A release that already does so may go on. */}}
+{{- define "berth.checkPeerNames" -}}
+{{- include "berth.findInstalled" . -}}
+{{- $peer := .Values.peer -}}
+{{- if and (include "berth.hasPeerTls" $peer) $peer.mtls.existingSecret (not $peer.mtls.names) (not .berthInstalled.trustsWholeCa) -}}
+{{- fail "peer.mtls.names: list a DNS name of the nodes' certificate and of the gateways', because otherwise everybody with a certificate of that CA could act as a node. If the CA signs only for this cluster, you can set [\"*\"] instead. That also keeps an existing release as it is under Argo CD or `helm template`" -}}
+{{- end -}}
 {{- end -}}
 
 {{/* Takes variables by name. The entries with the peer secrets that they accept, the proven one first, as JSON. */}}

@@ -9,6 +9,7 @@ Sets .berthInstalled to what is known of the existing cluster. It is empty if th
   running           the nodes' Deployment or StatefulSet exists
   volumes           the cluster is on volumes, running or not
   hasBackup         running nodes write an archive
+  trustsWholeCa     running nodes have certificates, and expect no name in those of their peers
   shards, replicas  from the nodes' variables, or else from the ConfigMap kept with the volumes
   shardsChosen      the nodes have chosen the number of shards themselves, so the chart does not know it
   name              the label app.kubernetes.io/name of running nodes
@@ -34,7 +35,10 @@ Sets .berthInstalled to what is known of the existing cluster. It is empty if th
 {{- range $workload.spec.template.spec.containers }}{{ if eq .name "node" }}{{ range .env -}}
 {{- if hasKey $keys .name }}{{ $_ := set $found (get $keys .name) (int .value) }}{{ end -}}
 {{- if eq .name "BERTH_ARCHIVE__URL" }}{{ $_ := set $found "hasBackup" true }}{{ end -}}
-{{- end }}{{ end }}{{ end -}}
+{{- end -}}
+{{- $variables := include "berth.variablesByName" .env | fromJson -}}
+{{- $_ := set $found "trustsWholeCa" (and (hasKey $variables "BERTH_PEER__CA_FILE") (not (hasKey $variables "BERTH_PEER__NAMES"))) -}}
+{{- end }}{{ end -}}
 {{- else if or (dig "enabled" true .Values.nodes.persistence) $record -}}
 {{- /* Any one of the first volumes may be lost. Claims that a person has made in advance lack the StatefulSet's labels. */ -}}
 {{- range until (max 3 (int $record.nodes) (int $record.nodesMax) | int) -}}

@@ -14,6 +14,7 @@
 {{- include "berth.checkChanges" . }}
 {{- include "berth.checkBackup" . }}
 {{- include "berth.checkPeers" . }}
+{{- include "berth.checkPeerNames" . }}
 {{- include "berth.checkRollout" . }}
 {{- include "berth.checkRemoval" . }}
 {{- /* A number that an earlier install has set stays set, so that later changes can be compared with it. */}}

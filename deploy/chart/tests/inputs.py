@@ -97,7 +97,7 @@ def released_names_never_change(helm: str) -> None:
 def names_that_look_like_numbers_stay_texts(helm: str) -> None:
     values = """
         {fullnameOverride: "null", nameOverride: "1", existingSecret: "2", image: {pullSecrets: ["3"]},
-         archive: {keySecret: "4", credentialsSecret: "5"}, peer: {security: mtls, mtls: {existingSecret: "6"}},
+         archive: {keySecret: "4", credentialsSecret: "5"}, peer: {security: mtls, mtls: {existingSecret: "6", names: [pod]}},
          nodes: {serviceAccountName: "7", priorityClassName: "8", persistence: {enabled: true, storageClassName: "9"}},
          gateways: {tls: {existingSecret: "true"}}, ingress: {enabled: true, className: "10"},
          httpRoute: {enabled: true, parentRefs: [{name: public}]}, serviceMonitor: {enabled: true}}"""

@@ -8,7 +8,7 @@ from inputs import Rendered, refused
 from support import CHART, Object, cluster
 from upgrades import expect, installed, path
 
-PLAIN = "peer.mtls.existingSecret=peers"
+PLAIN = "peer.mtls.existingSecret=peers,peer.mtls.names={pod}"
 PERMISSIVE = f"{PLAIN},peer.mtls.permissive=true"
 MTLS = f"{PLAIN},peer.security=mtls"
 ISSUER = "auth.jwt.issuer=https://id.example.com,auth.jwt.audience=shop"
@@ -41,6 +41,17 @@ def mtls_comes_in_two_steps(helm: str) -> None:
     expect(helm, serving(helm, "peer.security=off"), {f"{PERMISSIVE},peer.security=off": None, PERMISSIVE: "1. peer.security=off"})
     expect(helm, serving(helm, PLAIN, stuck=MTLS), {PLAIN: None})
     assert "BERTH_STREAM_SECRET" in Rendered(helm, "", "--set", MTLS).variables("gateways")
+
+
+def new_certificates_need_a_name(helm: str) -> None:
+    nameless = "peer.security=mtls,peer.mtls.existingSecret=peers"
+    everybody = f"{nameless},peer.mtls.names={{*}}"
+    refused(helm, "", "peer.mtls.names", "--set", nameless)
+    expect(helm, {}, {nameless: "peer.mtls.names", MTLS: None})
+    expect(helm, serving(helm, MTLS), {nameless: "peer.mtls.names"})
+    expect(helm, serving(helm, PLAIN), {"peer.mtls.permissive=true,peer.mtls.existingSecret=peers": "peer.mtls.names"})
+    assert "BERTH_PEER__NAMES" not in upgraded(helm, serving(helm, everybody), nameless).variables("nodes")
+    assert "BERTH_PEER__NAMES" not in Rendered(helm, "", "--set", everybody).variables("gateways")
 
 
 def the_peer_secret_rotates_in_three_steps(helm: str) -> None:
@@ -107,6 +118,7 @@ def production_asks_for_what_is_missing(helm: str) -> None:
 
 CHECKS = [
     mtls_comes_in_two_steps,
+    new_certificates_need_a_name,
     the_peer_secret_rotates_in_three_steps,
     tls_behind_the_ingress_needs_consent,
     another_issuer_needs_consent,

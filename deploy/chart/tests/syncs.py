@@ -21,7 +21,8 @@ def random_credentials_cannot_replace_earlier_ones(helm: str) -> None:
 
 
 def stable_credentials_can_be_changed(helm: str) -> None:
-    unused = ["clusterId=example", "peer.security=mtls", "peer.mtls.existingSecret=tls", "auth.mode=off", "adminAuth.mode=off"]
+    mtls = "peer.security=mtls,peer.mtls.existingSecret=tls,peer.mtls.names={pod}"
+    unused = ["clusterId=example", mtls, "auth.mode=off", "adminAuth.mode=off"]
     with cluster({}) as online:
         for found in (secrets(helm, GIVEN), secrets(helm, unused), secrets(helm, [], *online)):
             assert found and not any("immutable" in secret for secret in found), found
