@@ -130,7 +130,7 @@ async fn a_tenant_is_listed_its_own_entities_alone() {
 #[tokio::test(start_paused = true)]
 async fn changes_that_pages_of_others_ask_for_are_counted() {
     let seams = Seams::simulated(1);
-    let (node, _gateway) = node_and_gateway(&seams, Config::default()).await;
+    let (node, _gateway) = node_and_gateway(&seams, crate::edge::for_browsers()).await;
     let page = [("origin", "https://page.example")];
     assert_eq!(ask(&seams, "POST", PUBLIC, ADD, &page, "").await.status, 403);
     assert_eq!(node.asked(), 0);

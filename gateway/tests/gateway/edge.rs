@@ -12,6 +12,11 @@ use crate::{ADD, ALICE, PUBLIC, auth};
 const PAGE: &str = "https://shop.example";
 const EVENTS: &str = "/v1/entities/counter/alice/events";
 
+/// The settings of a gateway without credentials, whose host name browsers may use.
+pub(crate) fn for_browsers() -> Config {
+    Config { allowed_hosts: vec!["gateway".to_owned()], ..Config::default() }
+}
+
 fn header<'a>(answer: &'a Answer, name: &str) -> Option<&'a str> {
     answer.headers.get(name).map(|value| value.to_str().unwrap())
 }
@@ -50,7 +55,7 @@ async fn a_browser_asks_first_without_a_credential_and_then_calls_with_one() {
 #[tokio::test(start_paused = true)]
 async fn without_origins_a_page_is_told_nothing_and_methods_as_before() {
     let seams = Seams::simulated(1);
-    let (_node, _gateway) = node_and_gateway(&seams, Config::default()).await;
+    let (_node, _gateway) = node_and_gateway(&seams, for_browsers()).await;
     let asks = [("origin", PAGE), ("access-control-request-method", "GET")];
     for (method, status) in [("OPTIONS", 204), ("GET", 200)] {
         let answer = ask(&seams, method, PUBLIC, ALICE, &asks, "").await;
@@ -97,7 +102,7 @@ async fn a_page_of_history_is_compressed_and_a_live_one_never() {
 #[tokio::test(start_paused = true)]
 async fn a_page_that_may_not_call_changes_nothing() {
     let seams = Seams::simulated(1);
-    let (node, _gateway) = node_and_gateway(&seams, Config::default()).await;
+    let (node, _gateway) = node_and_gateway(&seams, for_browsers()).await;
     for headers in [[("origin", "https://evil.example")], [("sec-fetch-site", "cross-site")]] {
         for (method, path) in [("POST", ADD), ("DELETE", ALICE)] {
             let refused = ask(&seams, method, PUBLIC, path, &headers, "").await;

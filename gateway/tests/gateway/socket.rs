@@ -80,7 +80,7 @@ async fn assert_closed(socket: &mut Socket, code: u64, cause: &str) {
 #[tokio::test(start_paused = true)]
 async fn only_allowed_pages_get_a_socket() {
     let page = "https://shop.example";
-    let world = World::start(Config { cors_origins: vec![page.to_owned()], ..Config::default() }).await;
+    let world = World::start(Config { cors_origins: vec![page.to_owned()], ..crate::edge::for_browsers() }).await;
     for (origin, refusal) in
         [(page, None), ("http://gateway:80", None), ("https://other.example", Some(403)), ("null", Some(403))]
     {
