@@ -4,7 +4,7 @@ The lists of keys repeat those of gateway/connect/src, and tests/flows.py compar
 */}}
 
 {{- define "berth.checkFlows" -}}
-{{- $keys := list "from" "steps" "to" "dead_letters" "paused" -}}
+{{- $keys := list "from" "steps" "to" "dead_letters" "mirror" "paused" -}}
 {{- range $name, $flow := .Values.connect.flows -}}
 {{- $where := printf "connect.flows.%s" $name -}}
 {{- range $key, $_ := $flow }}{{ if not (has $key $keys) -}}

@@ -175,6 +175,21 @@ impl Source for FeedSource {
     }
 }
 
+/// True if the sources of states with these names both select some entity.
+#[cfg(any(feature = "postgres", feature = "sqlite"))]
+pub(crate) fn states_overlap(a: &str, b: &str) -> bool {
+    fn selection(name: &str) -> Option<(&str, &str)> {
+        name.strip_prefix("states:").map(|rest| rest.split_once('/').unwrap_or((rest, "")))
+    }
+    selection(a).zip(selection(b)).is_some_and(|(a, b)| overlap(a, b))
+}
+
+/// True if two pairs of a kind and a prefix both select some entity.
+pub(crate) fn overlap((kind_a, prefix_a): (&str, &str), (kind_b, prefix_b): (&str, &str)) -> bool {
+    (kind_a == kind_b || kind_a == "*" || kind_b == "*")
+        && (prefix_a.starts_with(prefix_b) || prefix_b.starts_with(prefix_a))
+}
+
 pub(crate) fn parse_partition(name: &str) -> Option<(u16, u16)> {
     let (index, count) = name.split_once('/')?;
     Some((index.parse().ok()?, count.parse().ok()?))

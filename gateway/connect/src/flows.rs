@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use crate::changes::Changes;
 use crate::driver::{BoxFuture, Context, DeadLetters, Invalid, Source, Unfit};
+use crate::mirror::Mirror;
 use crate::registry::{self, DEAD_LETTERS, SINKS, SOURCES, decode};
 use crate::run::{self, Binding, Flow, Guard, presentable};
 use crate::steps::Steps;
@@ -27,6 +28,7 @@ struct Settings {
     steps: Vec<Value>,
     to: Value,
     dead_letters: Option<Value>,
+    mirror: Option<bool>,
     #[serde(default)]
     paused: bool,
 }
@@ -49,8 +51,11 @@ impl Definition {
         if settings.from.is_empty() {
             return Err(Invalid::new(path + ".from", "needs a source, as in [{ feed = \"cart\" }]"));
         }
+        let reads_states =
+            settings.from.iter().all(|source| source.get("feed").is_some() && source["view"] == "states");
         let context = Context {
-            reads_states: settings.from.iter().all(|source| source.get("feed").is_some() && source["view"] == "states"),
+            reads_states,
+            mirror: Mirror::of(settings.mirror, reads_states, &settings.to).map_err(|invalid| below(&path, invalid))?,
             has_dead_letters: settings.dead_letters.is_some(),
             programs: settings.steps.iter().filter_map(|step| step["jq"].as_str()).collect(),
             ..Context::new(name, client.clone())
@@ -127,7 +132,7 @@ impl Definition {
     }
 
     fn steps(&self) -> Result<Steps, Invalid> {
-        let mut steps = Steps::new(self.settings.to.get("commands").is_some());
+        let mut steps = Steps::new(self.settings.to.get("commands").is_some()).for_mirror(self.context.mirror);
         for (index, table) in self.settings.steps.iter().enumerate() {
             let pushed = match (table.get("jq"), table.get("enrich")) {
                 (Some(_), None) => decode(table).and_then(|settings| steps.push_jq(settings)),
@@ -235,10 +240,10 @@ fn default_label<'a>(table: &'a Value, earlier: &[Value]) -> Option<&'a str> {
 
 /// True for two sources of the feed that both select some entity. Their records would have the same ids.
 fn overlap(a: &Value, b: &Value) -> bool {
-    let (Some(kind_a), Some(kind_b)) = (a.get("feed"), b.get("feed")) else { return false };
-    let (prefix_a, prefix_b) = (a["prefix"].as_str().unwrap_or_default(), b["prefix"].as_str().unwrap_or_default());
-    (kind_a == kind_b || kind_a == "*" || kind_b == "*")
-        && (prefix_a.starts_with(prefix_b) || prefix_b.starts_with(prefix_a))
+    fn selection(source: &Value) -> Option<(&str, &str)> {
+        Some((source["feed"].as_str()?, source["prefix"].as_str().unwrap_or_default()))
+    }
+    selection(a).zip(selection(b)).is_some_and(|(a, b)| crate::feed::overlap(a, b))
 }
 
 fn below(path: &str, invalid: Invalid) -> Invalid {
@@ -263,6 +268,7 @@ mod tests {
         for (text, expected) in [
             (from.to_owned(), "flows.f: missing key `to`"),
             (format!("{from}{to}step = []"), "flows.f.step: unknown key `step`"),
+            (format!("{from}{to}mirror = true"), "flows.f.mirror: needs view = \"states\""),
             (format!("{to}from = []"), "flows.f.from: needs a source"),
             (format!("{to}from = {{ feed = 'cart' }}"), "flows.f.from: expected a list, not a table"),
             (format!("{to}from = [{{ fed = 'cart' }}]"), "flows.f.from[0]: must be a table with one of the keys"),

@@ -20,6 +20,7 @@ mod jq;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod lineage;
+mod mirror;
 #[cfg(feature = "nats")]
 mod nats;
 mod preview;

@@ -14,6 +14,7 @@ use tokio::sync::Semaphore;
 
 use crate::driver::{Error, Invalid, Json, OUTPUTS_MAX, Record, Unfit};
 use crate::jq::{Jq, OUTPUT_BYTES_MAX, Outputs, Runs, Unavailable, WORKERS_MAX};
+use crate::mirror::{self, Mirror};
 
 /// Concurrent reads of `enrich`, per partition.
 const READS_MAX: usize = 8;
@@ -25,6 +26,7 @@ pub(crate) struct Steps {
     list: Vec<Step>,
     /// True if the outputs are commands.
     makes_commands: bool,
+    mirror: Mirror,
     threads: Threads,
 }
 
@@ -84,7 +86,12 @@ struct Values {
 
 impl Steps {
     pub(crate) fn new(makes_commands: bool) -> Self {
-        Self { list: Vec::new(), makes_commands, threads: Threads(Arc::new(Semaphore::new(WORKERS_MAX))) }
+        let threads = Threads(Arc::new(Semaphore::new(WORKERS_MAX)));
+        Self { list: Vec::new(), makes_commands, mirror: Mirror::No, threads }
+    }
+
+    pub(crate) fn for_mirror(self, mirror: Mirror) -> Self {
+        Self { mirror, ..self }
     }
 
     pub(crate) fn jq(code: &str) -> Result<Self, String> {
@@ -107,7 +114,7 @@ impl Steps {
         Ok(())
     }
 
-    /// Asks Berth whether the kinds of `enrich` exist.
+    /// Asks Berth whether the kinds of `enrich` exist. Also tries a deletion, so that the first real one does not stop the flow.
     pub(crate) async fn check(&self) -> Result<(), Unfit> {
         for (index, step) in self.list.iter().enumerate() {
             if let Step::Enrich(Enrich { client, kind, .. }) = step {
@@ -115,7 +122,15 @@ impl Steps {
                 known.map_err(|error| crate::feed::unfit(&format!("[{index}].enrich"), &error))?;
             }
         }
-        Ok(())
+
+        let Some(deletion) = mirror::sample_deletion().filter(|_| self.mirror == Mirror::Undeclared) else {
+            return Ok(());
+        };
+        match self.apply(vec![deletion], usize::MAX).await {
+            Ok(_) => Ok(()),
+            Err(Error::Fatal(cause)) => Err(Invalid::new("", cause).into()),
+            Err(error) => Err(Unfit::Outage(error.to_string())),
+        }
     }
 
     /// Returns `None` if the results exceed `bytes_max` or take too long. With `usize::MAX`, it never does.
@@ -137,8 +152,11 @@ impl Steps {
         let mut applied = Applied::default();
         let mut outputs = values.values.into_iter().peekable();
         for (index, record) in records.into_iter().enumerate() {
-            let own = std::iter::from_fn(|| outputs.next_if(|(origin, _)| *origin == index));
-            applied.outputs.extend((0..).zip(own).map(|(output, (_, value))| Record {
+            let has_result = outputs.peek().is_some_and(|(origin, _)| *origin == index);
+            let substitute =
+                if has_result || values.failed.contains_key(&index) { None } else { self.substitute(&record)? };
+            let own = std::iter::from_fn(|| outputs.next_if(|(origin, _)| *origin == index)).map(|(_, value)| value);
+            applied.outputs.extend((0..).zip(own.chain(substitute)).map(|(output, value)| Record {
                 value,
                 key: record.key.clone(),
                 position: record.position.clone(),
@@ -152,8 +170,20 @@ impl Steps {
         Ok(Some(applied))
     }
 
+    /// What the sink gets for a record that the steps have dropped, or that has bypassed them.
+    fn substitute(&self, record: &Record) -> Result<Option<Json>, Error> {
+        match self.mirror {
+            Mirror::No => Ok(None),
+            Mirror::Yes => Ok(mirror::deletion(record)),
+            Mirror::Undeclared => {
+                Err(Error::Fatal(format!("the steps drop {}, and {}", record.position, mirror::DECLARE)))
+            }
+        }
+    }
+
     async fn run(&self, records: &[Record], states: States, bytes_max: usize) -> Result<Option<Values>, Error> {
-        let values = records.iter().map(|record| record.value.clone()).enumerate().collect();
+        let inputs = records.iter().enumerate().filter(|(_, record)| !self.mirror.bypasses(record));
+        let values = inputs.map(|(index, record)| (index, record.value.clone())).collect();
         let mut values = Values { values, failed: BTreeMap::new() };
         for step in &self.list {
             let next = match step {

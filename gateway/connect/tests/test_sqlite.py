@@ -24,20 +24,22 @@ class Sqlite(unittest.TestCase):
         except sqlite3.OperationalError as error:
             raise AssertionError(error) from error
 
-    def test_a_new_file_gets_a_table_of_states(self):
+    def test_a_new_file_gets_a_table_of_the_selected_states(self):
         berth, query = shared_berth(), "select id, version, state from counters order by id"
         config = f"""
             [flows.{self.flow}]
             from = [{{ feed = "counter", view = "states", prefix = "state-" }}]
+            steps = [{{ jq = 'select(.data.value > 0)' }}]
             to = {{ sqlite = "{self.file}", table = "counters" }}
         """
-        for entity in "abc":
+        for entity in "abcd":
             berth.command("counter", f"state-{entity}", "add", {"by": 1})
         with Connector(berth, config):
-            until("the states arrive", lambda: len(self.rows(query)) == 3)
+            until("the states arrive", lambda: len(self.rows(query)) == 4)
             berth.command("counter", "state-a", "add", {"by": 1 << 60})
             berth.delete("counter", "state-b")
             berth.delete("counter", "state-c", erase=True)
+            berth.command("counter", "state-d", "add", {"by": -1})
             until("the table follows", lambda: self.rows(query) == [("state-a", 2, f'{{"value":{(1 << 60) + 1}}}')])
 
     def test_an_outbox_feeds_commands_and_keeps_bad_rows_as_dead_letters(self):

@@ -33,6 +33,7 @@ pub use source::{PAGE_BYTES, Page, Reader, Sharing, Source, Unreadable};
 pub use tls::Tls;
 
 use crate::changes::Changes;
+use crate::mirror::Mirror;
 
 /// The result of a call to a driver.
 pub type Reply<'a, T> = BoxFuture<'a, Result<T, Error>>;
@@ -97,6 +98,7 @@ pub struct Context {
     /// True in `berth-connect try`. No page is acknowledged, and a source should change nothing.
     pub is_preview: bool,
     pub incidents: Incidents,
+    pub(crate) mirror: Mirror,
     /// The text of the flow's jq steps. A name that is not in it comes from a record.
     pub(crate) programs: String,
     pub(crate) changes: Changes,
@@ -118,6 +120,7 @@ impl Context {
         let flow = flow.into();
         Self {
             incidents: Incidents::new(&flow),
+            mirror: Mirror::No,
             programs: String::new(),
             changes: Changes::new(&client),
             idle_timeout: IDLE_TIMEOUT_DEFAULT.0,

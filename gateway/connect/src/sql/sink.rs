@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::database::{Applied, Database, Failure, Input, Step, Work};
 use super::row_security::RowSecurity;
-use super::states::{Sample, States, Verdict};
+use super::states::{self, Sample, States, Verdict};
 use super::table::{Layout, Table};
 use super::targets::Targets;
 use crate::driver::{
@@ -67,6 +67,8 @@ struct PartitionWriter {
     /// Empty before the first commit.
     position: String,
     sample: Option<Sample>,
+    /// Set once no other flow was seen to write this partition's entities to the table of states.
+    is_alone: bool,
     /// When the database was last seen with that position.
     checked_at: Instant,
     /// When the tables of the statements were last looked at.
@@ -79,7 +81,7 @@ pub(super) fn build(
     table: Option<Table>,
     context: &Context,
 ) -> Result<Box<dyn Sink>, Invalid> {
-    let states = table.map(|table| States { table, client: context.client.clone() });
+    let states = table.map(|table| States { table, client: context.client.clone(), mirror: context.mirror });
     let statements = match (sql, &states) {
         (Some(Statements::One(statement)), None) => vec![statement],
         (Some(Statements::Several(statements)), None) => statements,
@@ -174,7 +176,17 @@ impl Sink for SqlSink {
                 None => targets.guard(ADVANCE),
             };
             let (sink, checked_at, watched_at) = (sink.clone(), Instant::now(), Instant::now());
-            let writer = PartitionWriter { sink, partition, holder, advance, position, sample, checked_at, watched_at };
+            let writer = PartitionWriter {
+                sink,
+                partition,
+                holder,
+                advance,
+                position,
+                sample,
+                is_alone: false,
+                checked_at,
+                watched_at,
+            };
             Ok(Opened { writer: Box::new(writer), position: stored })
         })
     }
@@ -250,6 +262,13 @@ impl Writer for PartitionWriter {
         Box::pin(async move {
             let sink = &*self.sink;
             let mut records = sink.admit(batch).await?;
+            if let Some(states) = &sink.states
+                && !self.is_alone
+                && records.iter().any(|record| states::is_dropped(record))
+            {
+                states.check_alone(&*sink.database, &sink.flow, &self.partition).await?;
+                self.is_alone = true;
+            }
             let next = batch.position.unwrap_or_default();
             let parameters = [&*sink.flow, &self.partition, &self.holder, &self.position, next];
             let fence = batch.position.map(|_| Step(&self.advance, &parameters));

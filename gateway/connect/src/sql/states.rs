@@ -12,15 +12,17 @@ use serde_json::value::RawValue;
 use super::database::{Database, Dialect, Failure, Step};
 use super::table::{Layout, Table};
 use crate::driver::{Error, Record};
+use crate::feed;
+use crate::mirror::{DELETED, DROPPED, Mirror};
 
 const SUMMARY: &str = "berth-summary";
-const DELETED: &str = "berth-deleted";
 /// Makes the partitions whose names begin with `$1` start again, and fences their writers.
 const REWIND: &str = "update berth_positions set position = '' where substr(partition, 1, length($1)) = $1";
 
 pub(super) struct States {
     pub table: Table,
     pub client: Client,
+    pub mirror: Mirror,
 }
 
 /// The row by which a partition notices that the table was emptied.
@@ -48,8 +50,8 @@ struct Change<'a> {
     version: u64,
     #[serde(borrow, rename = "type")]
     event_type: Cow<'a, str>,
-    #[serde(rename = "data")]
-    _data: &'a RawValue,
+    #[serde(borrow)]
+    data: &'a RawValue,
 }
 
 impl States {
@@ -109,6 +111,32 @@ impl States {
         Ok(Sample { flow: flow.to_owned(), name, key })
     }
 
+    /// Fails if another flow writes some of a partition's entities to the table, because the states that this flow drops would
+    /// delete the other's rows.
+    pub(super) async fn check_alone(&self, database: &dyn Database, flow: &str, partition: &str) -> Result<(), Error> {
+        let prefix = self.prefix();
+        let source = |partition: &str| {
+            let (source, number) = partition.strip_prefix(&prefix)?.rsplit_once('#')?;
+            feed::parse_partition(number).map(|_| source.to_owned())
+        };
+        let Some(own) = source(partition) else { return Ok(()) };
+
+        let others =
+            "select flow, partition from berth_positions where substr(partition, 1, length($1)) = $1 and flow <> $2";
+        for row in database.run(&[Step(others, &[&prefix, flow])]).await? {
+            let [other, partition] = row.try_into().unwrap_or_default();
+            if source(&partition).is_some_and(|theirs| feed::states_overlap(&own, &theirs)) {
+                return Err(Error::Fatal(format!(
+                    "the flow {other} writes the same entities to the table {}, so the states that this flow drops would \
+                     delete its rows. Give each flow a table, or join their filters in one flow. If {other} no longer exists, \
+                     run `delete from berth_positions where flow = '{other}'`",
+                    self.table.name()
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// A deletion and an erasure both remove the row. Versions are not compared, because they may fall after a recovery.
     pub(super) fn statements(&self, dialect: &Dialect) -> Vec<String> {
         let (table, time) = (&self.table, dialect.record_time);
@@ -133,6 +161,12 @@ impl States {
         };
         if ![SUMMARY, DELETED].contains(&&*change.event_type) {
             return Ok(unfit(&format_args!("the type must be {SUMMARY} or {DELETED}")));
+        }
+        if self.mirror == Mirror::Yes && record.key.split_once('/') != Some((&*change.kind, &*change.id)) {
+            return Err(Error::Fatal(format!(
+                "{}: the steps have changed its `kind` or `id`, so its deletion would miss the row. Let them change only `data`",
+                record.position
+            )));
         }
         // A replayed dead letter must neither overwrite a newer state nor bring back an erased one.
         if !record.is_replay() {
@@ -181,6 +215,12 @@ impl Sample {
         self.key = database.run(&[Step(&store, &[&self.flow, &self.name, &kind, &id])]).await?.concat().try_into().ok();
         Ok(())
     }
+}
+
+/// True for the deletion that stands for a state that the steps have dropped.
+pub(super) fn is_dropped(record: &Record) -> bool {
+    let is_marked = |change: Change<'_>| change.event_type == DELETED && change.data.get() == DROPPED;
+    record.value.get().contains(DROPPED) && serde_json::from_str(record.value.get()).is_ok_and(is_marked)
 }
 
 /// The kind and id of a record, if it has this type.

@@ -10,6 +10,7 @@ use super::{sqlite_dead_letters, sqlite_sink, sqlite_source};
 use crate::driver::{
     Batch, BoxFuture, Context, DeadLetter, Delivery, Error, PAGE_BYTES, Record, Reply, Sink, Stage, Unfit, Writer,
 };
+use crate::mirror::{self, Mirror};
 
 const NUMBERS: &str = "create table numbers (n integer check (n < 100)); create table seen (n)";
 const OUTBOX: &str = "create table outbox (id integer primary key, key text, payload text, berth_number bigint unique)";
@@ -154,6 +155,44 @@ async fn a_deleted_row_leaves_all_files() {
         tokio::time::sleep(std::time::Duration::from_secs(6)).await;
         assert_eq!(["Zebulon", "Anna"].map(is_readable), [false, true], "{mode}");
     }
+}
+
+/// Opens a partition of a flow that mirrors states to the table `states`.
+async fn open_mirror(fixture: &Fixture, flow: &str, source: &str) -> Box<dyn Writer> {
+    let context = Context { flow: flow.to_owned(), reads_states: true, mirror: Mirror::Yes, ..fixture.context.clone() };
+    let sink = sqlite_sink(fixture.settings(json!({ "table": "states" })), &context).await.unwrap();
+    sink.open(&format!("{source}#3/16")).await.unwrap().writer
+}
+
+fn state(id: &str) -> Record {
+    let state = json!({ "kind": "cart", "id": id, "version": 1, "time": "T", "type": "berth-summary", "data": 1 });
+    Record::new(raw(&state.to_string()), "cart/eu/1", "here")
+}
+
+#[tokio::test]
+async fn a_dropped_state_spares_the_rows_of_other_flows() {
+    for (other, overlaps) in
+        [("states:cart/eu/", true), ("states:*", true), ("states:cart/us/", false), ("states:order", false)]
+    {
+        let fixture = Fixture::new("");
+        open_mirror(&fixture, "other", other).await;
+        let mut writer = open_mirror(&fixture, "own", "states:cart/eu").await;
+        let kept = [state("eu/1")];
+        writer.write(Batch { records: &kept, position: Some("one"), delivery: &fixture }).await.unwrap();
+
+        let dropped = [Record { value: mirror::deletion(&kept[0]).unwrap(), ..state("eu/1") }];
+        let result = writer.write(Batch { records: &dropped, position: Some("two"), delivery: &fixture }).await;
+        assert_eq!(matches!(result, Err(Error::Fatal(cause)) if cause.contains("the flow other")), overlaps, "{other}");
+        assert_eq!(fixture.numbers("(select id as n from states)"), if overlaps { "eu/1" } else { "" });
+    }
+}
+
+#[tokio::test]
+async fn a_mirror_refuses_a_changed_id() {
+    let fixture = Fixture::new("");
+    let mut writer = open_mirror(&fixture, "own", "states:cart").await;
+    let result = writer.write(Batch { records: &[state("1")], position: Some("one"), delivery: &fixture }).await;
+    assert!(matches!(&result, Err(Error::Fatal(cause)) if cause.contains("change only `data`")), "{result:?}");
 }
 
 #[tokio::test]
