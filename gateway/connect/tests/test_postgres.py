@@ -130,7 +130,7 @@ class Sink(Case):
             self.expect_amounts(1, 4, 6)
             self.expect("select count(*) from letters", [(3,)])
 
-    def test_row_security_on_changed_tables_and_dead_letters_is_reported(self):
+    def test_row_security_on_changed_tables_and_dead_letters_is_refused(self):
         self.prepare(f"{EVENTS}; create role {self.flow}")
         update = "sql = \"update events set amount = 1 where id = $1->>'id'\""
         self.assertEqual(self.connector(update, LETTERS).run("check").returncode, 0)
@@ -138,7 +138,8 @@ class Sink(Case):
         connector = self.connector(update, LETTERS, DATABASE=f"{self.database.url}&options=-crole%3D{self.flow}")
         self.assertNotIn("row-level", connector.run("check").stderr)
         self.database.rows("alter table events enable row level security; alter table letters enable row level security")
-        self.assertIn("hides all rows of events", connector.run("check").stderr)
+        self.assertIn("hides all rows of events", connector.refusal())
+        self.database.rows("create policy all_rows on events using (true)")
         replayed = connector.run("replay", self.flow)
         self.assertIn('hides all rows of "letters"', replayed.stderr)
         self.assertNotEqual(replayed.returncode, 0)
@@ -315,6 +316,25 @@ class States(Case):
             self.add(7, entity="d")
             connector.start()
             self.expect(query, [("a", 2, {"value": (1 << 60) + 1}), ("d", 3, {"value": 7})])
+
+    def test_row_security_cannot_keep_a_deleted_row(self):
+        self.prepare(f"create role {self.flow}")
+        self.assertEqual(self.connector('table = "states"', feed=self.FEED).run("check").returncode, 0)
+        self.database.rows(f"grant all on all tables in schema public to {self.flow}")
+        connector = self.connector('table = "states"', feed=self.FEED, DATABASE=f"{self.database.url}&options=-crole%3D{self.flow}")
+        self.add(1)
+        with connector:
+            self.expect("select count(*) from states", [(1,)])
+            self.database.rows(
+                "alter table states enable row level security; create policy reads on states for select using (true); "
+                "create policy some_rows on states using (version > 1) with check (true)"
+            )
+            self.berth.delete("counter", self.prefix + "a")
+            until("the flow waits", lambda: 'may hide rows of "states" from `delete`' in connector.log())
+            refused = connector.run("check")
+            self.assertEqual(refused.returncode, 1)
+            self.database.rows(re.findall("run `(.*?)`", refused.stderr)[-1])
+            self.expect("select count(*) from states", [(0,)])
 
     def test_a_dropped_or_another_table_is_filled(self):
         self.prepare()

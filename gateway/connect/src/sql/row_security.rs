@@ -47,21 +47,31 @@ impl RowSecurity {
         Ok(())
     }
 
-    /// Warns about the tables that a sink's statements update or delete from. A refused insert is an error by itself.
-    pub(super) async fn review(database: &dyn Database, flow: &str, statements: &[String]) -> Result<(), Failure> {
-        for (words, command) in [(r"update(?:\s+only)?", "update"), (r"delete\s+from(?:\s+only)?", "delete")] {
-            let tables: BTreeSet<_> = statements.iter().flat_map(|statement| names_after(words, statement)).collect();
-            for table in tables {
-                let security = Self::new(flow, table, &["select", command]);
-                match security.restriction(database).await {
-                    Ok(Some(restriction)) => security.warn(&restriction.description),
-                    // The name may have been in a comment or a text.
-                    Ok(None) | Err(Failure::Statement(_)) => {}
-                    Err(failure) => return Err(failure),
-                }
-            }
+    /// Fails if a command may miss a row.
+    pub(super) async fn require_all_rows(&self, database: &dyn Database) -> Result<(), Failure> {
+        match self.restriction(database).await {
+            Ok(Some(restriction)) => Err(Failure::Statement(restriction.description)),
+            // A name from a statement may have been in a comment or a text.
+            Ok(None) | Err(Failure::Statement(_)) => Ok(()),
+            Err(failure) => Err(failure),
         }
-        Ok(())
+    }
+
+    /// Returns the tables that a sink's statements update or delete from. A refused insert is an error by itself, and so is a
+    /// hidden row in `on conflict do update set`, or a visible one that `merge` may not change.
+    pub(super) fn of_statements(flow: &str, statements: &[String]) -> Vec<Self> {
+        let changes: [(&str, &[&'static str]); 3] = [
+            (r"update(?:\s+only)?", &["select", "update"]),
+            (r"delete\s+from(?:\s+only)?", &["select", "delete"]),
+            (r"merge\s+into(?:\s+only)?", &["select"]),
+        ];
+        let mut found = Vec::new();
+        for (words, commands) in changes {
+            let names = statements.iter().flat_map(|statement| names_after(words, statement));
+            let tables: BTreeSet<_> = names.filter(|name| !name.eq_ignore_ascii_case("set")).collect();
+            found.extend(tables.into_iter().map(|table| Self::new(flow, table, commands)));
+        }
+        found
     }
 
     async fn restriction(&self, database: &dyn Database) -> Result<Option<Restriction>, Failure> {

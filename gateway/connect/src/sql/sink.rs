@@ -19,6 +19,7 @@ use super::targets::Targets;
 use crate::driver::{
     Batch, BoxFuture, Context, Error, Incidents, Invalid, Opened, Receipts, Record, Reply, Sink, Unfit, Writer,
 };
+use crate::mirror::DELETED;
 use crate::witness::random_name;
 
 const POSITIONS: Layout<'_> = Layout {
@@ -51,6 +52,8 @@ struct Shared {
     statements: Vec<String>,
     uses_id: bool,
     states: Option<States>,
+    /// The tables whose rows the statements update or delete.
+    changed_tables: Vec<RowSecurity>,
     incidents: Incidents,
     targets: OnceCell<Targets>,
     is_checked: OnceCell<()>,
@@ -98,7 +101,19 @@ pub(super) fn build(
     let uses_id = states.is_none() && statements.iter().any(|statement| statement.contains("$2"));
     let (incidents, targets) = (context.incidents.clone(), OnceCell::new());
     let (flow, is_checked, has_positions) = (context.flow.clone(), OnceCell::new(), OnceCell::new());
-    let shared = Shared { database, flow, statements, uses_id, states, incidents, targets, is_checked, has_positions };
+    let changed_tables = RowSecurity::of_statements(&flow, &statements);
+    let shared = Shared {
+        database,
+        flow,
+        statements,
+        uses_id,
+        states,
+        changed_tables,
+        incidents,
+        targets,
+        is_checked,
+        has_positions,
+    };
     Ok(Box::new(SqlSink(Arc::new(shared))))
 }
 
@@ -235,7 +250,14 @@ impl Shared {
         for statement in &self.statements {
             self.database.check(statement).await?;
         }
-        RowSecurity::review(&*self.database, &self.flow, &self.statements).await
+        self.check_row_security().await
+    }
+
+    async fn check_row_security(&self) -> Result<(), Failure> {
+        for table in &self.changed_tables {
+            table.require_all_rows(&*self.database).await?;
+        }
+        Ok(())
     }
 
     /// The records that go to the database.
@@ -268,6 +290,10 @@ impl Writer for PartitionWriter {
             {
                 states.check_alone(&*sink.database, &sink.flow, &self.partition).await?;
                 self.is_alone = true;
+            }
+            // Policies may have changed since the start, and a deletion that misses its row never comes again.
+            if records.iter().any(|record| sink.states.is_none() || record.value.get().contains(DELETED)) {
+                sink.check_row_security().await?;
             }
             let next = batch.position.unwrap_or_default();
             let parameters = [&*sink.flow, &self.partition, &self.holder, &self.position, next];
