@@ -57,6 +57,9 @@ class Tls(unittest.TestCase):
             ("sslmode=require", others, ("", HOST), "certificate"),
             ("sslmode=require", "", ("", HOST), None),
             ("", "", ("", HOST), None),
+            # Linux connects to this machine, but the address is not one of loopback.
+            ("", "", ("", "0.0.0.0"), "certificate.*sslmode=require"),
+            ("sslmode=require", "", ("", "0.0.0.0"), None),
             ("sslmode=disable", "", ("", HOST), "no encryption"),
         ]:
             with self.subTest(query=query, tls=tls, host=host):
@@ -111,6 +114,7 @@ class Tls(unittest.TestCase):
         self.addCleanup(self.database.rows, "alter system reset ssl")
         self.reload("off")
         self.assertIn("does not support TLS", self.connector("sslmode=require").refusal())
+        self.assertIn("sslmode=disable", self.connector("", host="0.0.0.0").refusal())
 
     def reload(self, ssl):
         self.database.rows("select pg_reload_conf()")

@@ -1,4 +1,6 @@
 //! Connects to the server that a URL names. The TLS parameters mean what they mean in libpq; tokio-postgres knows only some of them.
+//! Unlike libpq, it verifies a server on another machine by default.
+//!
 //! Secrets and certificates are read for each connection, so they can be rotated.
 
 use std::time::Duration;
@@ -120,22 +122,22 @@ fn parse(url: &str, mut tls: Tls) -> Result<(Vec<Config>, Tls, Check), String> {
     }
     let has_authority = tls.ca_file.is_some();
     let partly = if has_authority { Check::Authority } else { Check::Nothing };
-    // Whoever names an authority expects it to be used, so a server without TLS is then refused by default.
-    let (mode, check) =
-        match mode.as_deref().unwrap_or(if has_authority || trusts_system { "verify-full" } else { "prefer" }) {
-            "verify-full" => (SslMode::Require, Check::Full),
-            _ if trusts_system => return Err("has sslrootcert=system, which needs sslmode=verify-full".to_owned()),
-            "disable" => (SslMode::Disable, Check::Nothing),
-            "allow" | "prefer" => (SslMode::Prefer, partly),
-            "require" => (SslMode::Require, partly),
-            "verify-ca" if has_authority => (SslMode::Require, Check::Authority),
-            "verify-ca" => return Err("has sslmode=verify-ca, which needs tls.ca_file".to_owned()),
-            _ => {
-                return Err(
-                    "has an sslmode other than disable, allow, prefer, require, verify-ca and verify-full".to_owned()
-                );
-            }
-        };
+    // Whoever names an authority expects it to be used, even on this machine.
+    let default = if has_authority || trusts_system || !hosts::are_local(&config) { "verify-full" } else { "prefer" };
+    let (mode, check) = match mode.as_deref().unwrap_or(default) {
+        "verify-full" => (SslMode::Require, Check::Full),
+        _ if trusts_system => return Err("has sslrootcert=system, which needs sslmode=verify-full".to_owned()),
+        "disable" => (SslMode::Disable, Check::Nothing),
+        "allow" | "prefer" => (SslMode::Prefer, partly),
+        "require" => (SslMode::Require, partly),
+        "verify-ca" if has_authority => (SslMode::Require, Check::Authority),
+        "verify-ca" => return Err("has sslmode=verify-ca, which needs tls.ca_file".to_owned()),
+        _ => {
+            return Err(
+                "has an sslmode other than disable, allow, prefer, require, verify-ca and verify-full".to_owned()
+            );
+        }
+    };
 
     // The library cannot remove hosts from a configuration, so the URL is parsed once more without them.
     let mark = if credentials.is_empty() { "://" } else { "@" };
@@ -159,7 +161,7 @@ mod tests {
     #[test]
     fn tls_parameters_mean_the_same_as_in_libpq() {
         for (query, expected) in [
-            ("", (SslMode::Prefer, Check::Nothing)),
+            ("?sslmode=prefer", (SslMode::Prefer, Check::Nothing)),
             ("?sslmode=disable", (SslMode::Disable, Check::Nothing)),
             ("?application_name=a&sslmode=require", (SslMode::Require, Check::Nothing)),
             ("?sslmode=require&sslrootcert=ca.pem", (SslMode::Require, Check::Authority)),
@@ -176,6 +178,26 @@ mod tests {
     }
 
     #[test]
+    fn only_local_servers_go_unverified_by_default() {
+        for (place, is_local) in [
+            ("localhost", true),
+            ("127.0.0.2:1,[::1]/shop", true),
+            ("/shop?host=/run/postgresql", true),
+            ("db?hostaddr=127.0.0.1", true),
+            ("db", false),
+            ("192.0.2.1", false),
+            ("localhost.example.com", false),
+            ("localhost,db", false),
+            ("localhost?host=db", false),
+            ("localhost?hostaddr=192.0.2.1", false),
+        ] {
+            let (configs, _, check) = parse(&format!("postgres://me@{place}"), Tls::default()).unwrap();
+            let expected = if is_local { (SslMode::Prefer, Check::Nothing) } else { (SslMode::Require, Check::Full) };
+            assert!(configs.iter().all(|config| (config.get_ssl_mode(), check) == expected), "{place}");
+        }
+    }
+
+    #[test]
     fn each_host_gets_its_own_configuration() {
         for (url, hosts) in [
             ("postgres://me:a/b@one,[::1]:2/shop", &["me:a/b@one:5432/shop", "me:a/b@[::1]:2/shop"][..]),
@@ -187,7 +209,8 @@ mod tests {
         ] {
             let expected: Vec<Config> =
                 hosts.iter().map(|host| format!("postgres://{host}").parse().unwrap()).collect();
-            assert_eq!(parse(url, Tls::default()).unwrap().0, expected, "{url}");
+            let url = format!("{url}{}sslmode=prefer", if url.contains('?') { '&' } else { '?' });
+            assert_eq!(parse(&url, Tls::default()).unwrap().0, expected, "{url}");
         }
     }
 

@@ -60,12 +60,19 @@ pub(super) fn of_connection(error: &Error) -> Failure {
         // Invalid authorization, and an unknown database.
         Some(state) => state.code().starts_with("28") || *state == SqlState::INVALID_CATALOG_NAME,
         // The library has no codes for its own errors.
-        None => ["password missing", "does not support TLS", "channel binding"].iter().any(|text| cause.contains(text)),
+        None => ["password missing", "channel binding"].iter().any(|text| cause.contains(text)),
     };
     match tls {
         Some(rustls::Error::InvalidCertificate(_)) => Failure::Access(format!(
-            "{cause}; check the host's name and tls.ca_file, which must have the direct issuer of a certificate of version 1"
+            "{cause}; check the host's name, and give the server's CA as tls.ca_file, which must have the direct issuer of a \
+             certificate of version 1. Without a CA, sslmode=require in the URL accepts any server"
         )),
+        _ if cause.contains("does not support TLS") => Failure::Access(format!(
+            "{cause}; switch TLS on at the server, or put sslmode=disable into the URL to send everything unencrypted"
+        )),
+        _ if cause.contains("no hostname provided") => {
+            Failure::Access(format!("{cause}; the URL needs a host beside hostaddr, or sslmode=disable"))
+        }
         _ if is_refused => Failure::Access(cause),
         _ => Failure::Outage(cause),
     }

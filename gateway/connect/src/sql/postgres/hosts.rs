@@ -55,6 +55,20 @@ pub(super) fn split(all: &Config, common: &Config) -> Result<Vec<Config>, &'stat
     Ok((0..count).map(one).collect())
 }
 
+/// True if no connection leaves this machine.
+pub(super) fn are_local(all: &Config) -> bool {
+    let is_local = |host: &Host| match host {
+        Host::Tcp(name) => {
+            name.eq_ignore_ascii_case("localhost") || name.parse().is_ok_and(|address: IpAddr| address.is_loopback())
+        }
+        Host::Unix(_) => true,
+    };
+    match all.get_hostaddrs() {
+        [] => all.get_hosts().iter().all(is_local),
+        addresses => addresses.iter().all(IpAddr::is_loopback),
+    }
+}
+
 /// Logs in at one of the hosts that [`split`] has returned.
 pub(super) async fn connect(mut hosts: Vec<Config>, tls: &MakeRustlsConnect) -> Result<Session, Failure> {
     let delay = hosts.first().and_then(Config::get_connect_timeout).copied().unwrap_or(HOST_DELAY);
