@@ -237,10 +237,20 @@ impl FeedSource {
             );
             self.incidents.lost(1, &cause);
         }
-        // The time is needed because versions repeat after a recovery.
-        let position = format!("{key} version {version} at {time}");
+        let position = position(&key, version, &time);
         Ok(Record { traceparent, ..Record::new(event, key, position) })
     }
+}
+
+/// The [position](Record::position) of an event. It needs the time because versions repeat after a recovery.
+pub(crate) fn position(key: &str, version: u64, time: &str) -> String {
+    format!("{key} version {version} at {time}")
+}
+
+/// The version and time in a [`position`]. `None` for the record of another source.
+pub(crate) fn parse_position<'a>(key: &str, position: &'a str) -> Option<(u64, &'a str)> {
+    let (version, time) = position.strip_prefix(key)?.strip_prefix(" version ")?.split_once(" at ")?;
+    Some((version.parse().ok()?, time))
 }
 
 fn classify(error: &berth_client::Error) -> Error {

@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use crate::changes::Changes;
 use crate::driver::{BoxFuture, Context, DeadLetters, Invalid, Source, Unfit};
+use crate::erasures::Erasures;
 use crate::mirror::Mirror;
 use crate::registry::{self, DEAD_LETTERS, SINKS, SOURCES, decode};
 use crate::run::{self, Binding, Flow, Guard, presentable};
@@ -37,6 +38,7 @@ struct Settings {
 pub(crate) struct Definition {
     settings: Settings,
     context: Context,
+    reads_feed: bool,
 }
 
 impl Definition {
@@ -60,7 +62,8 @@ impl Definition {
             programs: settings.steps.iter().filter_map(|step| step["jq"].as_str()).collect(),
             ..Context::new(name, client.clone())
         };
-        Ok(Self { settings, context })
+        let reads_feed = settings.from.iter().any(|source| source.get("feed").is_some());
+        Ok(Self { settings, context, reads_feed })
     }
 
     pub(crate) fn with_idle_timeout(mut self, idle_timeout: Duration) -> Self {
@@ -90,6 +93,7 @@ impl Definition {
             sources: self.sources().await?,
             sink: sink.await.map_err(|invalid| self.below("to", invalid))?,
             dead_letters: self.dead_letters().await.map_err(|invalid| self.below("dead_letters", invalid))?,
+            erasures: self.erasures(),
             guard: (sends_commands || reads_files).then(|| Guard::new(&self.context)),
             binding: to.get("postgres").or(to.get("sqlite")).map(|_| Binding::new(&self.context)),
         })
@@ -164,6 +168,16 @@ impl Definition {
             return Err(Invalid::new("", "must be a table with one of the keys folder, table"));
         }
         registry::build(DEAD_LETTERS, &table, &self.context).await.map(Some)
+    }
+
+    fn erasures(&self) -> Option<Erasures> {
+        let sends_commands = self.settings.to.get("commands").is_some();
+        let Context { flow, client, .. } = &self.context;
+        (self.reads_feed || sends_commands).then(|| Erasures {
+            flow: flow.clone(),
+            client: client.clone(),
+            sends_commands,
+        })
     }
 
     fn below(&self, key: &str, invalid: Invalid) -> Invalid {

@@ -11,6 +11,7 @@ mod commands;
 mod config;
 mod dead_letters;
 pub mod driver;
+mod erasures;
 mod export;
 mod feed;
 mod files;

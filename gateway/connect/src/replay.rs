@@ -79,6 +79,11 @@ impl Replay<'_> {
     }
 
     async fn replay(&mut self, letter: &DeadLetter) -> Result<(), Error> {
+        if let Some(erasures) = &self.runtime.flow().erasures
+            && erasures.discard(letter, self.letters).await?
+        {
+            return Ok(());
+        }
         if letter.stage == Stage::Sink {
             return self.write(letter).await;
         }

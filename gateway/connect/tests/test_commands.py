@@ -5,9 +5,13 @@ import unittest
 
 from cluster import shared_berth
 from connector import Connector
-from support import folder, unique
+from support import folder, full_only, unique
 
 from harness import until
+
+
+def targets(letters):
+    return [json.loads(path.read_text())["value"]["id"] for path in letters.glob("*/*.json")]
 
 
 class Commands(unittest.TestCase):
@@ -40,6 +44,35 @@ class Commands(unittest.TestCase):
                 replay = connector.run("replay", name)
                 self.assertEqual((replay.returncode, path.exists()), (0, False), replay.stderr)
                 self.assertEqual(amounts(), [("deposited", 100), ("deposited", 1), ("withdrawn", 5)])
+
+    def connector_with_letters(self, name, letters):
+        """Its flow makes a dead letter of a withdrawal from the accounts NAME-kept and NAME-erased."""
+        berth, source = shared_berth(), folder("commands") / "in.ndjson"
+        withdrawal = {"kind": "account", "command": "withdraw", "body": {"amountCents": 5}}
+        records = [{**withdrawal, "id": f"{name}-{end}"} for end in ("kept", "erased")]
+        source.write_text("".join(json.dumps(record) + "\n" for record in records))
+        for record in records:
+            berth.command("account", record["id"], "open", None)
+        flow = f'[flows.{name}]\nfrom = [{{ files = "{source}" }}]\nto = {{ commands = true }}\ndead_letters = {{ folder = "{letters}" }}'
+        return Connector(berth, flow)
+
+    def test_a_replay_sends_nothing_to_an_erased_entity(self):
+        name, letters = unique("commands"), folder("letters")
+        with self.connector_with_letters(name, letters) as connector:
+            until("both commands are letters", lambda: len(targets(letters)) == 2)
+            connector.stop()
+            shared_berth().delete("account", f"{name}-erased", erase=True)
+            connector.run("replay", name)
+        self.assertEqual(targets(letters), [f"{name}-kept"])
+
+    @full_only
+    def test_a_running_flow_removes_commands_to_erased_entities(self):
+        name, letters = unique("commands"), folder("letters")
+        with self.connector_with_letters(name, letters) as connector:
+            until("both commands are letters", lambda: len(targets(letters)) == 2)
+            shared_berth().delete("account", f"{name}-erased", erase=True)
+            until("the flow has swept", lambda: "dead letters of erased entities were removed" in connector.log())
+        self.assertEqual(targets(letters), [f"{name}-kept"])
 
     def test_a_command_that_took_effect_is_no_letter_when_its_repetition_is_invalid(self):
         berth, name, source, letters = shared_berth(), unique("commands"), folder("commands") / "in.ndjson", folder("letters")

@@ -358,6 +358,7 @@ class States(Case):
             self.add(-499)
             self.berth.delete("counter", self.prefix + "b", erase=True)
             self.expect(query, [("a", "1")])
+            self.expect("select right(key, 1) from letters order by key", [("a",), ("c",)])
             self.database.rows("alter table states drop constraint is_small")
             self.assertEqual(connector.run("replay", self.flow).returncode, 0)
             self.expect(query, [("a", "1"), ("c", "500")])

@@ -35,6 +35,7 @@ pub(crate) use status::Progress;
 pub(crate) use supervisor::supervise;
 
 use crate::driver::{DeadLetters, Incidents, Sink, Source};
+use crate::erasures::Erasures;
 use crate::steps::Steps;
 
 pub(crate) struct Flow {
@@ -44,8 +45,17 @@ pub(crate) struct Flow {
     pub(crate) steps: Steps,
     pub(crate) sink: Box<dyn Sink>,
     pub(crate) dead_letters: Option<Box<dyn DeadLetters>>,
+    /// Only for a flow that reads the feed, or whose sink is `commands`.
+    pub(crate) erasures: Option<Erasures>,
     /// Only for a flow that sends commands, or keeps its source's positions in Berth.
     pub(crate) guard: Option<Guard>,
     /// Only for a sink that is a database.
     pub(crate) binding: Option<Binding>,
+}
+
+impl Flow {
+    /// The dead letters, if an erasure may concern them.
+    pub(crate) fn erasable_letters(&self) -> Option<(&Erasures, &dyn DeadLetters)> {
+        self.erasures.as_ref().zip(self.dead_letters.as_deref())
+    }
 }

@@ -50,6 +50,8 @@ struct Slot {
     /// Cancelled once the slot is surplus. That is never undone, because a sync that seemed to fail may have released it.
     finish: CancellationToken,
     workers: BTreeMap<String, (Status, AbortOnDropHandle<()>)>,
+    /// Sweeps the dead letters. Only the first slot of a flow's first source has it, so that one lease holder does that.
+    sweeper: Option<AbortOnDropHandle<()>>,
 }
 
 /// Runs all sources of a flow until `shutdown`.
@@ -221,6 +223,9 @@ impl Supervisor {
         let listed = self.listed.borrow_and_update().clone();
         let is_everywhere = self.source().sharing() == Sharing::Everywhere;
         for (number, slot) in self.slots.iter_mut().filter(|(_, slot)| !slot.finish.is_cancelled()) {
+            if (self.source, *number) == (0, 0) {
+                slot.sweeper.get_or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(sweep(self.runtime.clone()))));
+            }
             let is_ours = |partition: &&String| is_everywhere || leases::slot(partition, self.slot_count) == *number;
             let wanted: Vec<String> = match self.is_feed {
                 true => vec![format!("{number}/{}", self.slot_count)],
@@ -273,6 +278,12 @@ impl Supervisor {
 
     fn source(&self) -> &dyn Source {
         &*self.runtime.flow.sources[self.source]
+    }
+}
+
+async fn sweep(runtime: Arc<Runtime>) {
+    if let Some((erasures, letters)) = runtime.flow.erasable_letters() {
+        erasures.keep_sweeping(letters).await;
     }
 }
 

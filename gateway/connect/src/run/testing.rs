@@ -73,6 +73,7 @@ impl World {
             steps: Steps::jq(jq).unwrap(),
             sink: Box::new(self.clone()),
             dead_letters: Some(Box::new(self.clone())),
+            erasures: None,
             guard: None,
             binding: None,
         }

@@ -216,6 +216,9 @@ impl<'a> Worker<'a> {
         if read > 0 || !caught_up {
             self.status.lock().fall_behind();
         }
+        if let Some((erasures, letters)) = runtime.flow.erasable_letters() {
+            erasures.follow(&records, letters).await?;
+        }
         let (count, read_bytes) = (records.len(), bytes(&records));
         let can_shrink = position.is_some() && count > 1 && self.limit > 1;
         let bytes_max = if can_shrink { RESULT_BYTES_MAX } else { usize::MAX };

@@ -43,7 +43,11 @@ pub(super) fn build(database: Box<dyn Database>, table: &Table, context: &Contex
 
 impl DeadLetters for LetterTable {
     fn check(&self) -> BoxFuture<'_, Result<(), Unfit>> {
-        Box::pin(async { self.ensure().await.map_err(|failure| failure.unfit("table", self.database.dialect())) })
+        Box::pin(async {
+            let unfit = |failure: Failure| failure.unfit("table", self.database.dialect());
+            self.ensure().await.map_err(unfit)?;
+            self.check_row_security().await.map_err(unfit)
+        })
     }
 
     fn write<'a>(&'a self, letter: &'a DeadLetter) -> Reply<'a, ()> {
@@ -87,7 +91,7 @@ impl DeadLetters for LetterTable {
         Box::pin(async move {
             self.ensure().await?;
             if after.is_none() {
-                RowSecurity::new(&self.flow, &self.table, &["select", "delete"]).check(&*self.database).await?;
+                self.check_row_security().await?;
             }
             let statement = format!(
                 "select id, time, stage, cause, key, position, cast(replays as text), record from {} \
@@ -164,6 +168,11 @@ impl LetterTable {
             }
         };
         self.exists.get_or_try_init(both).await.copied()
+    }
+
+    /// A hidden letter would be neither replayed nor erased.
+    async fn check_row_security(&self) -> Result<(), Failure> {
+        RowSecurity::new(&self.flow, &self.table, &["select", "delete"]).require_all_rows(&*self.database).await
     }
 
     /// Runs a query of `table`. A role that cannot use the table of receipts has replayed nothing, so it finds none.

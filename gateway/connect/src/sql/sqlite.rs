@@ -19,7 +19,7 @@ use super::{dead_letters, outbox, sink};
 use crate::driver::{Context, DeadLetters, Invalid, Sink, Source};
 
 const BUSY_MAX: Duration = Duration::from_secs(10);
-/// How often a sink empties the write-ahead log, which has earlier versions of pages, and so the rows that were deleted.
+/// How often a flow empties the write-ahead log, which has earlier versions of pages, and so the rows that were deleted.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 /// A checkpoint blocks writers while it waits for readers, so it soon gives up until the next interval.
 const CHECKPOINT_BUSY_MAX: Duration = Duration::from_millis(100);
@@ -78,7 +78,9 @@ pub(crate) async fn sqlite_dead_letters(
     settings: DeadLetterSettings,
     context: &Context,
 ) -> Result<Box<dyn DeadLetters>, Invalid> {
-    Ok(dead_letters::build(Sqlite::boxed(settings.sqlite, true)?, &settings.table, context))
+    let database = Sqlite::boxed(settings.sqlite, true)?;
+    tokio::spawn(keep_log_empty(database.path.clone(), Arc::downgrade(&database.connection)));
+    Ok(dead_letters::build(database, &settings.table, context))
 }
 
 struct Sqlite {
