@@ -92,10 +92,10 @@ force:
   # The new issuer of auth.jwt, if equal subjects there are the same people as at the previous one.
   issuer: null
 
-# Authentication between nodes and gateways.
+# Authentication and encryption between nodes and gateways.
 peer:
-  # "secret": each proves that it has the cluster's secret; data between pods is not encrypted. "mtls": TLS with certificates on both
-  # sides. "off": everybody who reaches the peer port is trusted. A running cluster changes it in steps: see
+  # "secret": TLS with keys that pods derive from the cluster's secret, so nothing expires. "mtls": TLS with your certificates on both
+  # sides. "off": no encryption, and everybody who reaches the peer port is trusted. A running cluster changes it in steps: see
   # shared/manual/operate/security.md#switch-on-security-later.
   security: secret
   # 16 characters or more. Without a value it is made at random at the first install, and kept.

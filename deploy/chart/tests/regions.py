@@ -80,7 +80,7 @@ def releases_that_would_stay_apart_are_refused(helm: str) -> None:
     ):
         refused(helm, json.dumps(STRETCHED | change), said)
     text = notes(helm, json.dumps(STRETCHED))
-    assert "have no region" in text and "not encrypted" in text and "deletes all data" not in text, text
+    assert "have no region" in text and "deletes all data" not in text, text
 
 
 def alerts_of_one_release_need_no_others(helm: str) -> None:

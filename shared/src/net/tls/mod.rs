@@ -8,6 +8,7 @@ mod network;
 mod permissive;
 mod port;
 mod roots;
+mod shared_key;
 mod stream;
 mod trusted;
 mod verify;
@@ -34,6 +35,7 @@ pub use expiry::{Certificates, Expiring, Expiry};
 pub use network::{MutualConfig, TlsNetwork};
 pub(crate) use permissive::PermissiveNetwork;
 pub use port::{PortConfig, PortTls};
+pub(crate) use shared_key::SharedKey;
 
 /// Failure to set up TLS.
 #[derive(Debug, thiserror::Error)]

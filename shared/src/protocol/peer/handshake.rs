@@ -1,5 +1,6 @@
 //! The handshake at the start of every connection: identities, protocol versions and compatibility, in the layout that the
-//! module's header describes. With a shared secret, both sides prove that they know it without sending it; see `proof`.
+//! module's header describes. With a shared secret, both sides prove that they know it without sending it (see `proof`), and
+//! then switch the stream to TLS.
 
 use std::io;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use super::proof::{NONCE_BYTES, Nonce, Proofs};
 use super::{Class, Identity, Role, Versions};
 use crate::cluster_version::{ClusterVersion, Committed};
 use crate::ids::ClusterId;
+use crate::net::tls::SharedKey;
 use crate::seam::network::Stream;
 use crate::seam::{Random, Seams};
 
@@ -21,6 +23,9 @@ const TLS_HANDSHAKE: [u8; 2] = [22, 3];
 const PREFIX_BYTES: usize = 9;
 const BODY_BYTES_MAX: usize = 4096;
 const WELCOME: u8 = 0;
+/// Ends the nonce of a side that switches to TLS after the proofs, which release 0.7.0 cannot do. The proofs cover the nonces, so
+/// nobody on the path can remove the mark. The protocol version would not do, because a forged refusal lowers it.
+const ENCRYPTS: &[u8] = b"BRTH-TLS";
 /// Separates the secret that a side uses from a second one that it also accepts, in [`Identity::credential`].
 pub(super) const SECRETS_APART: char = '\0';
 /// Texts of refusals for a credential, on both sides.
@@ -118,7 +123,8 @@ pub(super) enum Error {
     Refused(#[from] Refusal),
 }
 
-/// Client side: greets in its newest version and checks the answer. With a secret, both sides then prove that they have it.
+/// Client side: greets in its newest version and checks the answer. With a secret, both sides then prove that they have it, and
+/// `stream` becomes an encrypted one.
 pub(super) async fn client(
     stream: &mut Stream,
     ours: &Identity,
@@ -143,6 +149,9 @@ pub(super) async fn client(
         if !proofs.is_of_server(&read(stream, ours.versions).await?.body) {
             return Err(Refusal::ours(RefusalCode::Credential, WRONG).into());
         }
+        if greeting.offers_tls() {
+            *stream = SharedKey::new(proofs.tls_key())?.connect(take(stream)).await?;
+        }
     }
     judge(ours, version, greeting).map_err(Error::Refused)
 }
@@ -164,7 +173,8 @@ pub(super) async fn accept(
     Ok((stream, peer))
 }
 
-/// Server side: checks the greeting, and answers it with a welcome or with a refusal.
+/// Server side: checks the greeting, and answers it with a welcome or with a refusal. With a secret, `stream` becomes an encrypted
+/// one.
 pub(super) async fn server(
     stream: &mut Stream,
     ours: &Identity,
@@ -195,6 +205,7 @@ async fn serve(
         (None, Some(_)) => return Err(Refusal::ours(RefusalCode::Credential, UNKNOWN).into()),
         (Some(_), Some(_)) | (None, None) => {}
     }
+    let offers_tls = greeting.offers_tls();
     let peer = judge(ours, version, greeting)?;
     check_version(admits.committed_for(&peer.identity), peer.identity.versions.supported())?;
     if !admits.gateways && peer.identity.role == Role::Gateway {
@@ -209,8 +220,16 @@ async fn serve(
             return Err(Refusal::ours(RefusalCode::Credential, WRONG).into());
         };
         write(stream, version, WELCOME, &proofs.of_server()).await?;
+        if offers_tls {
+            *stream = SharedKey::new(proofs.tls_key())?.accept(take(stream)).await?;
+        }
     }
     Ok(peer)
+}
+
+/// Takes the stream, and leaves one that has ended.
+fn take(stream: &mut Stream) -> Stream {
+    std::mem::replace(stream, Box::new(tokio::io::empty()))
 }
 
 /// The secret that a side uses as a client, then the second one that it also accepts, if there is one.
@@ -223,6 +242,7 @@ fn make_nonce(random: &dyn Random) -> Nonce {
     for part in nonce.chunks_mut(16) {
         part.copy_from_slice(&random.next_u128().to_le_bytes());
     }
+    nonce[NONCE_BYTES - ENCRYPTS.len()..].copy_from_slice(ENCRYPTS);
     nonce
 }
 
@@ -230,6 +250,12 @@ fn make_nonce(random: &dyn Random) -> Nonce {
 pub(super) async fn refuse(stream: &mut Stream, versions: Versions, refusal: &Refusal) -> io::Result<()> {
     let _sent = write(stream, versions.newest, refusal.code as u8, refusal.line.as_bytes()).await?;
     stream.shutdown().await
+}
+
+impl Greeting {
+    fn offers_tls(&self) -> bool {
+        self.nonce.is_some_and(|nonce| nonce.ends_with(ENCRYPTS))
+    }
 }
 
 impl Refusal {

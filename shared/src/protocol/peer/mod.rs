@@ -18,9 +18,11 @@
 //! greets again in the server's newest version, if it speaks that. Nodes refuse a peer whose version is lower than the one
 //! that their cluster has committed, and close its connections ([`crate::cluster_version`]).
 //!
-//! A welcome ends with 0, or with 1 and a nonce of 32 random bytes if its sender has a shared secret. If both sides have one,
+//! A welcome ends with 0, or with 1 and a nonce of 32 bytes if its sender has a shared secret. If both sides have one,
 //! each then proves it, the client first: it sends the same prefix again, with 0 and a body of 32 bytes (`proof.rs`). A server
-//! answers a wrong proof with a refusal.
+//! answers a wrong proof with a refusal. A nonce is 24 random bytes and `BRTH-TLS`. If both nonces end that way, the client begins
+//! TLS 1.3 after the proofs, with a key that comes from the secret and both greetings. The nonces of release 0.7.0 are all random,
+//! so its connections stay plain.
 //!
 //! Frames follow, in both directions:
 //!
@@ -55,7 +57,7 @@
 //!
 //! # TLS
 //!
-//! TLS is a `Network` that wraps another one, and the streams that its `connect` and its listeners' `accept` return. `accept`
+//! mTLS is a `Network` that wraps another one, and the streams that its `connect` and its listeners' `accept` return. `accept`
 //! returns at once, and the TLS handshake runs at the first read or write. So this protocol's handshake time-out covers it, and
 //! a slow peer delays nobody else. This module does not change with it.
 

@@ -2,8 +2,7 @@
 //! greeting contains a nonce, so a proof is worthless on another connection, and neither side can echo the other's. The client
 //! proves itself first, so that merely connecting yields nothing to test guesses against.
 //!
-//! It does not protect the traffic that follows: an on-path attacker can read and alter it, and take over the connection. Only
-//! TLS prevents that.
+//! The same hash gives the key with which both sides authenticate the TLS connection that follows.
 
 /// Size of the nonce that each side sends.
 pub(super) const NONCE_BYTES: usize = 32;
@@ -16,6 +15,7 @@ const CONTEXT: &str = "berth peer handshake v1 shared secret";
 pub(super) struct Proofs {
     client: blake3::Hash,
     server: blake3::Hash,
+    tls_key: blake3::Hash,
 }
 
 impl Proofs {
@@ -30,7 +30,7 @@ impl Proofs {
             }
             hasher.finalize()
         };
-        Self { client: proof(b'c'), server: proof(b's') }
+        Self { client: proof(b'c'), server: proof(b's'), tls_key: proof(b'k') }
     }
 
     pub(super) fn of_client(&self) -> [u8; 32] {
@@ -39,6 +39,11 @@ impl Proofs {
 
     pub(super) fn of_server(&self) -> [u8; 32] {
         *self.server.as_bytes()
+    }
+
+    /// Unlike the proofs, it is never sent.
+    pub(super) fn tls_key(&self) -> &[u8; 32] {
+        self.tls_key.as_bytes()
     }
 
     pub(super) fn is_of_client(&self, said: &[u8]) -> bool {
@@ -71,6 +76,7 @@ mod tests {
             Proofs::new("secret", b"clients", b"erver"),
         ] {
             assert!(!proofs.is_of_client(&other.of_client()) && !proofs.is_of_server(&other.of_server()));
+            assert_ne!(proofs.tls_key(), other.tls_key());
         }
         assert!(!proofs.is_of_client(b"") && !proofs.is_of_client(&proofs.of_client()[..31]));
     }
@@ -80,6 +86,7 @@ mod tests {
         let proofs = Proofs::new("secret", b"client", b"server");
         let hex = |bytes: [u8; 32]| blake3::Hash::from_bytes(bytes).to_hex().to_string();
         assert_eq!(hex(proofs.of_client()), "da63febcd8a9770a365275c00a5138983ac60a2df09424da1f0b9040d399991e");
+        assert_eq!(hex(*proofs.tls_key()), "f05ae757ac20bbffcbd4b363f48e8826b578993d277e131d9868c5a8c4fa4d90");
         assert_eq!(hex(proofs.of_server()), "6fe6567329cc254ffc97f31ac248ed82d6cf49441c11417943d37429958683fa");
     }
 }

@@ -102,7 +102,7 @@ impl Reconnecting {
                 // The peer has no certificate yet, or one side does not accept the other's.
                 Err(NotSent::Unreachable(why)) => {
                     let greeted = self.greet(self.open().await?, self.identity.credential.clone()).await?;
-                    tracing::warn!(address = %self.shared.address, "the connection is not encrypted, because mTLS failed: {why}");
+                    tracing::warn!(address = %self.shared.address, "the connection uses no certificates, because mTLS failed: {why}");
                     return Ok(greeted);
                 }
                 greeted => return greeted,

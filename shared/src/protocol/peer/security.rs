@@ -1,11 +1,11 @@
-//! Authentication between pods: mutual TLS, a shared secret, or none. Gateways and nodes share the same table.
+//! Security between pods: TLS with certificates, TLS with a shared secret, or none. Gateways and nodes share the same table.
 //!
 //! | | who can connect | what an on-path attacker can do |
 //! | --- | --- | --- |
 //! | `mtls` | pods with a certificate of the authority, and its key | nothing but cut connections |
-//! | `secret` | pods with the secret | read and alter all traffic after the greeting |
-//! | `off` | everybody | the same |
-//! | `permissive` | as for `mtls`, and as for `secret` or `off` | the same, after making TLS fail |
+//! | `secret` | pods with the secret | read the greetings, and cut connections |
+//! | `off` | everybody | read and alter all traffic |
+//! | `permissive` | as for `mtls`, and as for `secret` or `off` | as for `secret` or `off`, after making mTLS fail |
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -178,7 +178,7 @@ impl Config {
             // Otherwise the fallback would hide a wrong certificate until other pods enforce TLS.
             tls.check_own().map_err(Error::OwnCertificate)?;
             tracing::warn!(
-                "peer.security is \"permissive\", so TLS is not enforced; set \"mtls\" once all pods have certificates"
+                "peer.security is \"permissive\", so mTLS is not enforced; set \"mtls\" once all pods have certificates"
             );
             Arc::new(PermissiveNetwork { plain: seams.network.clone(), tls })
         } else {

@@ -97,7 +97,22 @@ async fn installations_are_strangers_before_they_have_a_cluster() {
     }
 }
 
-/// Records the handshake of two sides with a secret, the client's bytes first.
+const PRIVATE: &[u8; 16] = b"a private record";
+
+/// Sends [`PRIVATE`] in both directions.
+async fn exchange(a: &mut Stream, b: &mut Stream) {
+    for stream in [&mut *a, &mut *b] {
+        stream.write_all(PRIVATE).await.unwrap();
+        stream.flush().await.unwrap();
+    }
+    for stream in [a, b] {
+        let mut received = [0; PRIVATE.len()];
+        stream.read_exact(&mut received).await.unwrap();
+        assert_eq!(&received, PRIVATE);
+    }
+}
+
+/// Records the handshake of two sides with a secret and a message of each, the client's bytes first.
 async fn overheard(secret: &str) -> (Vec<u8>, Vec<u8>) {
     let ((mut a, mut to_a), (mut b, mut to_b)) = (streams(), streams());
     let (one, other) = (random(), SeededRandom::new(8));
@@ -129,6 +144,7 @@ async fn overheard(secret: &str) -> (Vec<u8>, Vec<u8>) {
             server(&mut b, &theirs, 300, Admits::ALL, &other)
         );
         assert!(greeted.0.is_ok() && greeted.1.is_ok());
+        exchange(&mut a, &mut b).await;
         drop(a);
     };
     tokio::join!(pass_on, talk);
@@ -136,14 +152,44 @@ async fn overheard(secret: &str) -> (Vec<u8>, Vec<u8>) {
 }
 
 #[tokio::test]
-async fn a_secret_is_never_sent() {
+async fn the_secret_and_the_traffic_stay_private() {
     let secret = "correct horse battery staple";
     let (from_client, from_server) = overheard(secret).await;
     for bytes in [&from_client, &from_server] {
-        // A prefix, a greeting without a secret, a nonce, and a prefix with a proof.
-        assert_eq!(bytes.len(), 9 + 13 + 32 + 9 + 32);
-        assert!(!bytes.windows(8).any(|part| secret.as_bytes().windows(8).any(|of_secret| of_secret == part)));
+        // TLS follows a prefix, a greeting without a secret, a nonce, and a prefix with a proof.
+        assert!(bytes[9 + 13 + 32 + 9 + 32..].starts_with(&TLS_HANDSHAKE));
+        for hidden in [secret.as_bytes(), PRIVATE] {
+            assert!(!bytes.windows(8).any(|part| hidden.windows(8).any(|of_hidden| of_hidden == part)));
+        }
     }
+}
+
+/// Release 0.7.0 sends a nonce without the mark, and frames right after the proofs.
+#[tokio::test]
+async fn a_peer_without_tls_is_still_met() {
+    let ours = identity(None, Some("s"));
+    let random = random();
+    let welcome = body(&ours, Class::Data, 300, Some([7; NONCE_BYTES])).unwrap();
+
+    let (mut a, mut b) = streams();
+    let old_client = async {
+        let asked = write(&mut a, 5, WELCOME, &welcome).await.unwrap();
+        let proofs = Proofs::new("s", &asked, &read(&mut a, ours.versions).await.unwrap().bytes);
+        write(&mut a, 5, WELCOME, &proofs.of_client()).await.unwrap();
+        assert!(proofs.is_of_server(&read(&mut a, ours.versions).await.unwrap().body));
+    };
+    tokio::join!(old_client, server(&mut b, &ours, 300, Admits::ALL, &random)).1.unwrap();
+    exchange(&mut a, &mut b).await;
+
+    let (mut a, mut b) = streams();
+    let old_server = async {
+        let asked = read(&mut b, ours.versions).await.unwrap().bytes;
+        let proofs = Proofs::new("s", &asked, &write(&mut b, 5, WELCOME, &welcome).await.unwrap());
+        assert!(proofs.is_of_client(&read(&mut b, ours.versions).await.unwrap().body));
+        write(&mut b, 5, WELCOME, &proofs.of_server()).await.unwrap();
+    };
+    tokio::join!(old_server, client(&mut a, &ours, Class::Data, 300, &random)).1.unwrap();
+    exchange(&mut a, &mut b).await;
 }
 
 #[tokio::test]
@@ -162,6 +208,12 @@ async fn what_was_overheard_proves_nothing_on_another_connection() {
 
 #[tokio::test]
 async fn a_greeting_that_was_changed_on_the_way_is_refused() {
+    // The node id of the sender, and the end of the mark that offers TLS.
+    change_greeting(11, 7).await;
+    change_greeting(53, b'S').await;
+}
+
+async fn change_greeting(at: usize, was: u8) {
     let (mut a, mut to_a) = streams();
     let (mut to_b, mut b) = streams();
     let (one, other) = (random(), SeededRandom::new(8));
@@ -169,8 +221,7 @@ async fn a_greeting_that_was_changed_on_the_way_is_refused() {
     let change = async {
         let mut greeting = [0; 54];
         to_a.read_exact(&mut greeting).await.unwrap();
-        // The node id of the sender.
-        assert_eq!(std::mem::replace(&mut greeting[11], 8), 7);
+        assert_eq!(std::mem::replace(&mut greeting[at], 8), was);
         to_b.write_all(&greeting).await.unwrap();
         tokio::io::copy_bidirectional(&mut to_a, &mut to_b).await
     };
@@ -263,6 +314,7 @@ async fn a_greeting_of_version_5_has_these_bytes() {
         assert_eq!(&bytes[..expected.len()], expected);
         let nonce = if credential.is_some() { 32 } else { 0 };
         assert_eq!(bytes.len(), expected.len() + nonce);
+        assert_eq!(bytes.ends_with(b"BRTH-TLS"), credential.is_some());
     }
 }
 
