@@ -81,7 +81,7 @@ class Flows(unittest.TestCase):
         with connector:
             flow.expect(expected)
             until("the metrics agree", lambda: connector.metric("berth_connect_records_written_total", flow=flow.name) == 6)
-            self.assertEqual(connector.metric("berth_connect_records_read_total"), 4)
+            until("the dropped record is read too", lambda: connector.metric("berth_connect_records_read_total") == 4)
             self.assertEqual([ask(connector.admin_port, "GET", path)[0] for path in ("/livez", "/readyz")], [200, 200])
             self.assertEqual(connector.stop(), 0)
 
