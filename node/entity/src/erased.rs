@@ -57,7 +57,7 @@ pub trait Kind: fmt::Debug + Send + Sync {
     /// The JSON Schema of the state.
     fn state_schema(&self) -> &serde_json::Value;
 
-    /// True for a deployed kind of a strict project.
+    /// True for a kind of a strict deployment.
     fn is_strict(&self) -> bool {
         self.script().is_some_and(|script| script.definition().is_strict)
     }

@@ -1,13 +1,14 @@
-// The module "berth/strict": makes what the modules of a strict project hold unchangeable once they have loaded. All of its work is
+// The module "berth/strict": makes what the modules of a deployment hold unchangeable once they have loaded. All of its work is
 // done then, or when a command attempts a change.
 //
-// Nothing outside a module can reach its variables. So `berth` adds calls of `hold`, `variable` and `changing` to the user's own
-// code (deploy/local/src/typescript/guards.rs). Deployments store those calls, so the three never change their parameters.
+// Nothing outside a module can reach its variables and private fields. So `berth` adds calls of `hold`, `changing`, `holdFields` and
+// `changingField` to the user's own code (deploy/local/src/typescript/guards), and release 0.7.0 has added calls of `variable`.
+// Deployments store those calls, so the functions never change their parameters.
 
 import { Mistake, Rejection, native, placeOf } from "berth/shared";
 
 const REMEDY =
-  "in a strict project, commands cannot change what a module holds, because other entities would see it. Change a copy, keep " +
+  "commands cannot change what a module holds, because other entities would see it. Change a copy, keep " +
   "the value in the state, or mark a deliberate cache with cache(…), whose values can be replaced but not changed";
 /** The engine's messages about a frozen object. */
 const FROZEN = /is read-only|is not extensible|could not delete property|is not configurable/;
@@ -16,6 +17,11 @@ const { defineProperty, freeze, getOwnPropertyDescriptor, getPrototypeOf, hasOwn
 const { ownKeys } = Reflect;
 const { Iterator } = /** @type {any} */ (globalThis);
 const TypedArray = getPrototypeOf(Uint8Array);
+/** False for a strict deployment of release 0.7.0, whose commands must not begin to fail. */
+const { isGuarded } = native;
+
+/** @type {(prototype: object) => string[]} */
+const settersOf = (prototype) => Object.getOwnPropertyNames(prototype).filter((name) => name.startsWith("set"));
 
 /** @type {[Function, string, string[]][]} The types whose content freezing does not protect, and the methods that change it. */
 const MUTATORS = [
@@ -23,13 +29,20 @@ const MUTATORS = [
   [Set, "a Set", ["add", "delete", "clear"]],
   [WeakMap, "a WeakMap", ["set", "delete", "getOrInsert", "getOrInsertComputed"]],
   [WeakSet, "a WeakSet", ["add", "delete"]],
-  [Date, "a Date", Object.getOwnPropertyNames(Date.prototype).filter((name) => name.startsWith("set"))],
+  [Date, "a Date", settersOf(Date.prototype)],
   [TypedArray, "a typed array", ["set", "fill", "sort", "reverse", "copyWithin"]],
   [Iterator ?? class {}, "an iterator", ["next", "return", "throw"]],
 ];
+const ERRORS = isGuarded ? [Error, RangeError, SyntaxError, TypeError] : [];
 const DATA = new Set(
-  [Object, Array, Map, Set, WeakMap, WeakSet, Date, RegExp, Rejection].map((type) => type.prototype),
+  [Object, Array, Map, Set, WeakMap, WeakSet, Date, RegExp, Rejection, ...ERRORS].map((type) => type.prototype),
 );
+/** @type {Map<unknown, string[]>} Further types with changing methods, by their tags, because most are loaded on demand. */
+const TAGGED = new Map([
+  ["DataView", settersOf(DataView.prototype)],
+  ["URL", []],
+  ["URLSearchParams", ["append", "delete", "set", "sort"]],
+]);
 
 /** @type {(() => unknown)[]} */
 let readers = [];
@@ -38,6 +51,12 @@ const caches = new WeakSet();
 let earlyCaches = [];
 /** The objects that commands have put into caches. */
 const cached = new WeakSet();
+/** @type {WeakMap<object, (object: object) => unknown[]>} The reader of a class's private fields, by the class and its prototype. */
+const fieldReaders = new WeakMap();
+/** The objects whose private fields must not change. */
+const withFixedFields = new WeakSet();
+// Once the prototypes are sealed, each use of a method calls an accessor first.
+const hasFixedFields = withFixedFields.has.bind(withFixedFields);
 let isLoaded = false;
 
 /** @type {(more: (() => unknown)[]) => void} Takes a reader for each variable of a scope that lasts. */
@@ -45,9 +64,20 @@ export function hold(more) {
   if (!isLoaded) for (const read of more) readers.push(read);
 }
 
-/** @type {<Value>(name: string, object?: Value) => Value | undefined} Precedes an assignment to a global or a private static. */
+/** @type {<Value>(name: string, object?: Value) => Value | undefined} Precedes an assignment to a lasting variable. */
 export function changing(name, object) {
   if (isLoaded) throw new Mistake(`the variable ${name} is assigned to; ${REMEDY}`);
+  return object;
+}
+
+/** @type {(type: Function, read: (object: object) => unknown[]) => void} Takes the reader of a class's private fields. */
+export function holdFields(type, read) {
+  fieldReaders.set(type, read).set(type.prototype, read);
+}
+
+/** @type {(name: string, object: object) => object} Precedes an assignment to a private field. */
+export function changingField(name, object) {
+  if (isLoaded && hasFixedFields(object)) throw new Mistake(`the field ${name} is assigned to; ${REMEDY}`);
   return object;
 }
 
@@ -171,9 +201,12 @@ function attempt(work) {
 
 /** @type {(object: any, meet: (value: unknown) => void) => void} Protects one object, and passes on those that it holds. */
 function protect(object, meet) {
+  protectFields(object, meet);
   if (object instanceof TypedArray || object instanceof Iterator) return guardMethods(object);
   // Schemas and the other objects of packages fill caches of their own when they are first used.
-  if ("~standard" in object || !isOwn(object)) return;
+  if ("~standard" in object) return;
+  if (isGuarded && TAGGED.has(tagOf(object))) protectTagged(object, meet);
+  if (!isOwn(object)) return;
 
   guardMethods(object);
   if (object instanceof Map) for (const entry of object) entry.forEach(meet);
@@ -188,6 +221,35 @@ function protect(object, meet) {
   else freeze(object);
 }
 
+/** @type {(object: object, meet: (value: unknown) => void) => void} Private fields are the user's own, whatever their class extends. */
+function protectFields(object, meet) {
+  for (let type = object; type !== null && !DATA.has(type); type = getPrototypeOf(type)) {
+    const read = fieldReaders.get(type);
+    if (read === undefined) continue;
+    withFixedFields.add(object);
+    read(object).forEach(meet);
+  }
+}
+
+/** @type {(object: any) => unknown} Plain data has no tag. */
+const tagOf = (object) => (DATA.has(getPrototypeOf(object)) ? undefined : object[Symbol.toStringTag]);
+
+/** @type {(object: any, meet: (value: unknown) => void) => void} */
+function protectTagged(object, meet) {
+  const tag = tagOf(object);
+  hideMethods(object, `a ${tag}`, TAGGED.get(tag) ?? []);
+  if (tag !== "URL") return;
+
+  meet(object.searchParams);
+  const { prototype } = globalThis.URL;
+  for (const [name, { get, set }] of Object.entries(Object.getOwnPropertyDescriptors(prototype))) {
+    const refuse = () => {
+      throw new Mistake(`${name} of a URL of a module is assigned to; ${REMEDY}`);
+    };
+    if (set !== undefined) Reflect.defineProperty(object, name, { get, set: refuse });
+  }
+}
+
 /** @type {(prototype: object) => any} */
 const classOf = (prototype) => getOwnPropertyDescriptor(prototype, "constructor")?.value;
 
@@ -197,24 +259,41 @@ function isOwn(object) {
   if (typeof object !== "function") {
     if (prototype === null || DATA.has(prototype)) return true;
     const type = classOf(object) ?? classOf(prototype);
-    return typeof type === "function" && isOwn(type);
+    return typeof type === "function" ? isOwn(type) : isGuarded && isOwn(prototype) && hasOwnMethods(prototype);
   }
   // A class of a package may keep something in the statics of its subclasses.
   const extendsPackage = typeof prototype === "function" && Boolean(prototype.fileName) && !isOwn(prototype);
   return placeOf(object) !== null && !extendsPackage;
 }
 
-/** @type {(object: any) => void} Hides the changing methods behind members of the object itself, so that others stay quick. */
+/** @type {(prototype: object) => boolean} Tells the user's `Object.create(defaults)` from that of a package. */
+function hasOwnMethods(prototype) {
+  const members = ownKeys(prototype).flatMap((key) => Object.values(getOwnPropertyDescriptor(prototype, key) ?? {}));
+  return members.every((member) => typeof member !== "function" || isOwn(member));
+}
+
+/** @type {(object: any) => void} */
 function guardMethods(object) {
   if (Array.isArray(object) || getPrototypeOf(object) === Object.prototype || !isExtensible(object)) return;
-  const [, what, names = []] = MUTATORS.find(([type]) => object instanceof type) ?? [];
+  const [, what = "", names = []] = MUTATORS.find(([type]) => object instanceof type) ?? [];
+  hideMethods(object, what, names);
+
+  // Nothing can list its values, so each is frozen when it is read.
+  if (isGuarded && object instanceof WeakMap && !hasOwn(object, "get")) {
+    const get = object.get.bind(object);
+    defineProperty(object, "get", { value: (/** @type {object} */ key) => freezeCached(get(key)) });
+  }
+}
+
+/** @type {(object: any, what: string, names: string[]) => void} Members of the object itself hide them, so that others stay quick. */
+function hideMethods(object, what, names) {
   for (const name of names.filter((it) => it in object && !hasOwn(object, it))) {
     const method = object[name];
     const value = (/** @type {unknown[]} */ ...values) => {
       if (isLoaded) throw new Mistake(`${name} is called on ${what} of a module; ${REMEDY}`);
       return method.apply(object, values);
     };
-    defineProperty(object, name, { value });
+    Reflect.defineProperty(object, name, { value });
   }
 }
 

@@ -6,7 +6,8 @@
 //
 // Two changes may be harmless: an empty table is filled once, or a list gets another order. src/witness.rs judges those.
 //
-// A strict project declares no variables here, because "berth/strict" keeps them from changing.
+// This is for deployments without guards: those of release 0.7.0 and earlier that are not strict, and modules that were uploaded
+// without `berth`. Others declare no variables here, because "berth/strict" keeps them from changing.
 
 import { separateDefaults } from "berth/defaults";
 import { LARGE_BYTES } from "berth/drafts";

@@ -9,12 +9,12 @@ use parking_lot::Mutex;
 use rquickjs::context::intrinsic::{Date, Eval, Json, MapSet, Promise, Proxy, RegExp, RegExpCompiler, TypedArrays};
 use rquickjs::{Context, Ctx, Exception, Function, Module, Object, Runtime};
 
-use berth_node_entity::script::{Cause, Code, Failure, Invocation, Ran};
+use berth_node_entity::script::{Cause, Code, Failure, Invocation, Ran, is_guarded};
 
 use crate::calls::{self, Asking, Calls};
 use crate::failures::{caught, of_loading};
 use crate::modules::{Declaring, ENTRY, Sources};
-use crate::natives::{self, Outside, Setting, Shared};
+use crate::natives::{self, Guards, Outside, Setting, Shared};
 use crate::witness::Witness;
 
 /// Evaluating all modules may take this many times as long as a call.
@@ -59,15 +59,13 @@ impl Machine {
         runtime.set_interrupt_handler(Some(Box::new(move || own.is_late())));
         let context = Context::custom::<Intrinsics>(&runtime).map_err(failed)?;
         let (is_strict, is_uniform) = (code.is_strict(), code.is_uniform());
-        let is_strict_project = code.is_strict_project();
-        let setting = Setting {
-            sources: sources.clone(),
-            purpose,
-            is_strict,
-            is_uniform,
-            is_strict_project,
-            outside: outside.clone(),
+        let guards = match (is_guarded(&code.modules), code.is_strict_project()) {
+            (true, _) => Guards::All,
+            (false, true) => Guards::OfVariables,
+            (false, false) => Guards::None,
         };
+        let setting =
+            Setting { sources: sources.clone(), purpose, is_strict, is_uniform, guards, outside: outside.clone() };
         let calls = Calls { sources, shared, outside, witness };
         context.with(|ctx| calls.install(&ctx, &natives::install(&ctx, &calls.shared, setting)?)).map_err(failed)?;
         Ok(Self { context, calls, finished_calls: AtomicU32::new(0) })
@@ -112,7 +110,7 @@ impl Machine {
         loaded.map_err(|mut failure| {
             let place = self.calls.sources.place_of_missing_export(&failure.message);
             if failure.message.contains("export 'cache' in module 'berth'") {
-                failure.message += r#"; only strict projects have it, so put { "strict": true } into berth.json"#;
+                failure.message += "; it needs the guards that `berth deploy` adds";
             } else if place
                 .as_ref()
                 .is_some_and(|place| Path::new(&place.file).extension().is_some_and(|ending| ending == "ts"))

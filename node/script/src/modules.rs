@@ -50,7 +50,7 @@ pub(crate) const ENTRY: &str = "berth/entry";
 /// The statement of the module "berth" that release 0.3.0 lacks.
 const NEWER_EXPORTS: &str = r#"export { decimal } from "berth/decimal";"#;
 
-/// The statement that only strict projects have.
+/// The statement that only strict deployments have.
 const STRICT_EXPORTS: &str = "export const cache = (value) => markCache(value);";
 
 const NEEDS_ESBUILD: &str = "run `npm install --save-dev esbuild` in the project";

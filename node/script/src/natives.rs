@@ -139,19 +139,29 @@ pub(crate) struct Setting {
     pub(crate) purpose: Purpose,
     pub(crate) is_strict: bool,
     pub(crate) is_uniform: bool,
-    pub(crate) is_strict_project: bool,
+    pub(crate) guards: Guards,
     pub(crate) outside: Arc<dyn Outside>,
+}
+
+/// The guards that `berth` has added to a deployment's modules.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Guards {
+    None,
+    /// Those of a strict project of release 0.7.0.
+    OfVariables,
+    All,
 }
 
 /// Sets `globalThis.berthNative`, which the module "berth/shared" takes, and returns it.
 pub(crate) fn install<'js>(ctx: &Ctx<'js>, shared: &Shared, setting: Setting) -> rquickjs::Result<Object<'js>> {
-    let Setting { sources, purpose, is_strict, is_uniform, is_strict_project, outside } = setting;
+    let Setting { sources, purpose, is_strict, is_uniform, guards, outside } = setting;
     let native = Object::new(ctx.clone())?;
     native.set("runsKinds", purpose != Purpose::Tests)?;
     native.set("isDevelopment", purpose == Purpose::Development)?;
     native.set("isStrict", is_strict)?;
     native.set("isUniform", is_uniform)?;
-    native.set("isStrictProject", is_strict_project)?;
+    native.set("isStrictProject", guards != Guards::None)?;
+    native.set("isGuarded", guards == Guards::All)?;
     native.set("millisOf", Function::new(ctx.clone(), |text: String| millis_of(&text))?)?;
     native.set("nextTime", Function::new(ctx.clone(), next_time)?)?;
     let own = shared.clone();

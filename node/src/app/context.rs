@@ -277,7 +277,7 @@ impl NodeContext {
         let survey = self.calls.survey.clone();
         notices.add_source(move || survey.findings());
         let deployments = self.deployments.clone();
-        notices.add_source(move || deployments.findings());
+        notices.add_source(move || deployments.findings().into_iter().chain(deployments.unguarded()));
         let penalties = self.penalties.clone();
         notices.add_source(move || penalties.findings());
         notices.of_clock(&self.clock, shard_table);

@@ -89,7 +89,7 @@ impl Case {
                 return Ok((Decision::Taken { id: previous.id, changes: Vec::new() }, None));
             }
             changes.extend(Change::of_files(modules, &proposal.modules));
-            changes.extend(Change::of_strictness(modules, &proposal.modules));
+            changes.extend(Change::of_guards(modules, &proposal.modules));
             changes.extend(self.remarks(before, &manifest, restores));
         }
         let id = DeploymentId {

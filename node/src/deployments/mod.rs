@@ -26,7 +26,9 @@ use berth_shared::views::release_view::Kept;
 
 use crate::config::Config;
 use crate::entity::Timestamp;
-use crate::entity::script::{BusyEntity, Deployment, Entry, History, Incident, Modules, Origins};
+use crate::entity::script::{
+    BusyEntity, Deployment, Entry, History, Incident, Modules, Origins, STRICT_MODULE, is_guarded,
+};
 use crate::links::Links;
 use crate::shard::kinds::{Kinds, Program};
 use crate::shard::table::Replica;
@@ -73,6 +75,20 @@ impl Deployments {
             .into_iter()
             .chain(self.mismatches().into_iter().map(|text| Code::DeploymentMismatch.finding(text)))
             .collect()
+    }
+
+    /// The finding about code that an earlier release of `berth` has built, or that was uploaded without `berth`.
+    pub(crate) fn unguarded(&self) -> Option<Finding> {
+        let kinds = self.program.newest();
+        let Deployment { number, modules, manifest, .. } = kinds.deployment.as_ref()?;
+        let runs_code = manifest.kinds.values().any(|kind| !kind.is_removed);
+
+        (runs_code && !is_guarded(modules)).then(|| {
+            Code::KindsUnguarded.finding(format!(
+                "deployment {number} lacks guards, so a command can leave a value in a module for other entities. Deploy \
+                 its sources again with `berth deploy` of this release"
+            ))
+        })
     }
 
     fn mismatches(&self) -> Vec<String> {
@@ -196,7 +212,7 @@ fn summary(deployment: &Deployment) -> Summary {
     Summary {
         number: deployment.number,
         time: Timestamp::from_micros(deployment.time_micros).to_string(),
-        modules: Origins::files_of(&deployment.modules).into_keys().collect(),
+        modules: Origins::files_of(&deployment.modules).into_keys().filter(|file| file != STRICT_MODULE).collect(),
         kinds: kinds.collect(),
     }
 }

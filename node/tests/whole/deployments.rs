@@ -5,6 +5,7 @@
 use std::path::Path;
 
 use berth_node::config::{Config, IndexConfig, Restore};
+use berth_node::entity::script::{GUARDED_SOURCE, STRICT_MODULE};
 use berth_node::entity::{Registry, Timestamp};
 use berth_shared::auth::{self, ApiKey};
 use berth_shared::views::deployment_view::{DeploymentView, Refusal, Upload};
@@ -171,6 +172,28 @@ async fn settings_wait_for_their_kind() {
     add(&cluster, 3).await;
     assert_eq!(cluster.get("/v1/entities/tally?order=total").await.json()["entities"].as_array().unwrap().len(), 3);
     assert_eq!(cluster.get("/v1/feed?kind=tally").await.text().matches(r#""added""#).count(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn kinds_without_guards_raise_a_finding() {
+    let cluster = start(1, |_| {}).await;
+    let is_raised = async || cluster.ask_node(0, "GET", "/v1/cluster", "").await.text().contains("kinds-unguarded");
+    assert!(!is_raised().await);
+
+    let of_release_7 = Some("import \"berth/strict\";\n");
+    for (mark, warning, is_expected) in [
+        (None, "the kind is new", true),
+        (of_release_7, "a command fails if it changes what a module holds", true),
+        (Some(GUARDED_SOURCE), "in a closure or a private field", false),
+        (of_release_7, "these files lack guards", true),
+    ] {
+        let mut upload = upload(TALLY, 1, 0);
+        upload.modules.extend(mark.map(|source| (STRICT_MODULE.to_owned(), source.to_owned())));
+        let changes = deploy(&cluster, upload).await.changes;
+        assert!(changes.iter().any(|change| change.text.contains(warning)), "{changes:?}");
+        cluster.until("the finding follows the deployment", async || is_raised().await == is_expected).await;
+        assert_eq!(add(&cluster, 1).await, 1);
+    }
 }
 
 #[tokio::test(start_paused = true)]

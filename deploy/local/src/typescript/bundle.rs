@@ -17,7 +17,6 @@ use super::{mistake, paths, selection};
 pub(super) enum Purpose {
     Tests,
     Deployment,
-    StrictDeployment,
 }
 
 /// Bundles these files of the folder. It adds to `read` the user's files that have mattered, also if it fails.
@@ -42,7 +41,7 @@ pub(super) fn of(
     let mut origins = Origins::default();
     for file in own {
         let source = esbuild.read(file).unwrap_or_default();
-        if purpose != Purpose::Tests {
+        if purpose == Purpose::Deployment {
             check_rejections(file, &source)?;
         }
         origins.note(file, source.as_bytes());
@@ -51,7 +50,7 @@ pub(super) fn of(
 
     let unreadable = || Mistake::new("the source map that esbuild has written cannot be read");
     let mut mappings = bundled.map.mappings(&bundled.code).ok_or_else(unreadable)?;
-    if purpose == Purpose::StrictDeployment {
+    if purpose == Purpose::Deployment {
         add_guards(esbuild, &mut bundled, &mut mappings)?;
     }
     module(esbuild, &bundled, &mappings, origins).ok_or_else(unreadable)

@@ -127,6 +127,7 @@ pub(crate) fn run(
     let own = LazyCell::new(kinds);
     let kinds = || own.as_ref().cloned().map_err(|error| anyhow!("{error:#}"));
     let load = || Compiler::new(&kinds().ok()?).ok()?.load(&proposal.modules).ok();
+    release.warn_of_mutations();
     revivals::warn(&proposal.modules, load, |warning| release.show(warning));
     lost_results::warn(&proposal.modules, load, |warning| release.show(warning));
 

@@ -12,9 +12,8 @@ use berth_shared::views::deployment_view::Mistake;
 
 use super::bundle::Purpose;
 use super::esbuild::Esbuild;
-use super::settings::Settings;
-use super::strip::{check_rejections, find_guards, strip};
-use super::{bundle, mistake, selection};
+use super::strip::{check_rejections, find_guards, find_mutations, strip};
+use super::{bundle, mark, mistake, selection};
 
 /// Bounds all sources of a folder, tests included. The cluster has a lower limit for a deployment.
 const BYTES_MAX: u64 = 8 << 20;
@@ -26,7 +25,6 @@ pub(super) struct Sources {
     /// The text of each source file, by its path within the folder.
     files: BTreeMap<String, String>,
     esbuild: Option<Esbuild>,
-    pub(super) settings: Settings,
 }
 
 impl Sources {
@@ -58,7 +56,7 @@ impl Sources {
                 }
             }
         }
-        Ok(Self { files: sources, esbuild: Esbuild::find(folder), settings: Settings::read(folder)? })
+        Ok(Self { files: sources, esbuild: Esbuild::find(folder) })
     }
 
     pub(super) fn of(modules: Modules) -> Self {
@@ -86,19 +84,25 @@ impl Sources {
 
     /// Like [`Self::modules`]. It adds to `read` the user's files that a bundle has needed, also if that fails.
     pub(super) fn build(&self, read: &mut Vec<PathBuf>) -> Result<Modules, Mistake> {
-        if let Some(esbuild) = self.esbuild.as_ref().filter(|_| !self.files.is_empty()) {
-            let purpose = if self.settings.is_strict() { Purpose::StrictDeployment } else { Purpose::Deployment };
-            return Ok(self.settings.marked(bundle::of(esbuild, &self.names().collect::<Vec<_>>(), purpose, read)?));
+        if self.files.is_empty() || mark::is_built(&self.files)? {
+            return Ok(self.files.clone());
+        }
+        if let Some(esbuild) = &self.esbuild {
+            let entries: Vec<_> = self.names().collect();
+            return Ok(mark::marked(bundle::of(esbuild, &entries, Purpose::Deployment, read)?));
         }
 
         let mut modules = stripped(&self.files)?;
         self.files.iter().try_for_each(|(file, source)| check_rejections(file, source))?;
-        if self.settings.is_strict() {
-            for (file, code) in &mut modules {
-                *code = find_guards(file, code, |_| true)?.apply(code);
-            }
+        for (file, code) in &mut modules {
+            *code = find_guards(file, code, |_| true)?.apply(code);
         }
-        Ok(self.settings.marked(modules))
+        Ok(mark::marked(modules))
+    }
+
+    /// The statements with which a command would change what a module holds, as far as the syntax shows them.
+    pub(super) fn mutations(&self) -> Vec<Mistake> {
+        if mark::is_built(&self.files) == Ok(false) { find_mutations(&self.files) } else { Vec::new() }
     }
 
     /// The modules that run a file of tests, and the name of the one to begin with.
@@ -107,7 +111,7 @@ impl Sources {
             Some(esbuild) => (bundle::of(esbuild, &[test], Purpose::Tests, &mut Vec::new())?, Origins::BUNDLE),
             None => (stripped(&selection::for_test(&self.files, test))?, test),
         };
-        Ok((self.settings.marked(modules), entry))
+        Ok((mark::marked(modules), entry))
     }
 
     /// The text of a mistake for a terminal, with its line.
@@ -170,6 +174,18 @@ mod tests {
         let sources = Sources::read(folder.path()).unwrap();
         assert_eq!(sources.tests().collect::<Vec<_>>(), [("a.test.ts", None)]);
         assert_eq!(format!("{:?}", sources.without_tests().files), r#"{"a.ts": "a;\n", "lib/b.js": "b"}"#);
+    }
+
+    #[cfg(feature = "typescript")]
+    #[test]
+    fn fetched_files_are_deployed_only_unchanged() {
+        let source = Modules::from([("a.ts".to_owned(), "let n: number = 0; export const f = () => n++;".to_owned())]);
+        let mut fetched = Sources::of(source).modules().unwrap();
+        assert!(berth_node::entity::script::is_guarded(&fetched));
+        assert_eq!(Sources::of(fetched.clone()).without_tests().modules().unwrap(), fetched);
+
+        fetched.get_mut("a.ts").unwrap().push_str("let unguarded;");
+        assert!(Sources::of(fetched).modules().unwrap_err().message.contains("change the project's sources"));
     }
 
     #[test]

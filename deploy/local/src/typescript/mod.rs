@@ -13,9 +13,12 @@ pub(crate) mod history;
 mod insertions;
 mod local_module;
 mod lost_results;
+mod mark;
 #[cfg(feature = "typescript")]
 mod messages;
 mod mistake;
+#[cfg(feature = "typescript")]
+mod mutations;
 pub(crate) mod once;
 mod paths;
 mod progress;
@@ -25,10 +28,11 @@ mod rejections;
 pub(crate) mod release;
 mod revivals;
 mod selection;
-mod settings;
 mod source_map;
 #[cfg(feature = "typescript")]
 mod strip;
+#[cfg(feature = "typescript")]
+mod syntax;
 pub(crate) mod testing;
 mod vitest;
 pub(crate) mod watch;
@@ -53,10 +57,14 @@ mod strip {
         Err(Mistake::new(super::SWITCHED_OFF))
     }
 
-    /// Such a program has no parser. It can still upload JavaScript.
+    /// Such a program has no parser, so it deploys only a file of `deploy --out`.
     #[expect(clippy::unnecessary_wraps, reason = "the signature is that of the real one")]
     pub(super) fn check_rejections(_: &str, _: &str) -> Result<(), Mistake> {
         Ok(())
+    }
+
+    pub(super) fn find_mutations(_: &std::collections::BTreeMap<String, String>) -> Vec<Mistake> {
+        Vec::new()
     }
 
     pub(super) fn unguarded_messages(_: &str, _: &str) -> Vec<super::revivals::Unguarded> {

@@ -16,8 +16,8 @@ use clap::Args;
 
 use super::compile::Compiler;
 use super::folder::Sources;
+use super::local_module;
 use super::strip::strip;
-use super::{local_module, settings};
 use crate::{output, site, types};
 
 /// Begins every file that may be overwritten.
@@ -33,11 +33,10 @@ macro_rules! template {
     ($($name:literal),*) => { [$(($name, include_str!(concat!("../../template/", $name)))),*] };
 }
 
-const TEMPLATE: [(&str, &str); 9] = template!(
+const TEMPLATE: [(&str, &str); 8] = template!(
     "README.md",
     "package.json",
     "kinds/seat.ts",
-    "kinds/berth.json",
     "kinds/seat.test.ts",
     "kinds/tsconfig.json",
     "page/index.html",
@@ -108,20 +107,19 @@ pub(crate) fn check(CheckArguments { folder }: &CheckArguments, own: &Registry) 
     };
     let names: Vec<&str> = kinds.iter().filter(|kind| kind.script().is_some()).map(|kind| kind.name()).collect();
     ensure!(!names.is_empty(), "{} has no kinds", folder.display());
-    if sources.is_ok_and(|sources| sources.settings.strict.is_none()) {
-        eprintln!(
-            "berth: the project is not strict, so a command can change a constant that all entities share. To switch, write {} \
-             into {}, and run the tests; false hides this advice",
-            settings::STRICT,
-            folder.join(settings::FILE).display()
-        );
-    }
     let declarations = folder.join(MODULE_TYPES.0);
     if is_generated(&declarations).is_none() {
         write(&declarations, MODULE_TYPES.1)?;
     }
     let project = Project::around(folder.clone(), None, None)?;
     project.refresh().and_then(|()| project.write_types(&kinds))?;
+
+    let sources = sources.unwrap_or_default();
+    let mutations = sources.mutations();
+    if !mutations.is_empty() {
+        mutations.iter().for_each(|mutation| eprintln!("{}", sources.show(folder, mutation)));
+        return Ok(ExitCode::FAILURE);
+    }
     output::line(&format!("The kinds load, and their types are up to date: {}.", names.join(", ")))?;
     Ok(ExitCode::SUCCESS)
 }

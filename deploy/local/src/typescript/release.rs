@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use berth_node::entity::Registry;
+use berth_node::entity::script::is_guarded;
 use berth_shared::process::text;
 use berth_shared::views::deployment_view::{BYTES_MAX, Mistake};
 use berth_shared::views::release_view::{MESSAGE_BYTES_MAX, Proposal};
@@ -70,6 +71,13 @@ impl Release {
             Some(kind) => Err(Mistake::new(format!("the kind {kind} is to be removed, but the files still define it"))),
             None => Ok(()),
         }))
+    }
+
+    /// Prints the statements with which a command would change what a module holds.
+    pub(super) fn warn_of_mutations(&self) {
+        if is_guarded(&self.proposal.modules) {
+            self.sources.mutations().iter().for_each(|mutation| eprintln!("warning: {}", self.show(mutation)));
+        }
     }
 
     pub(super) fn show(&self, mistake: &Mistake) -> String {

@@ -1,6 +1,7 @@
 //! Turns TypeScript into JavaScript by replacing its types with spaces. Positions stay the same, so stack traces need no source
 //! maps. Types are not checked.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use berth_shared::views::deployment_view::Mistake;
@@ -11,6 +12,7 @@ use swc_common::{GLOBALS, Globals, SourceMap};
 use swc_ts_fast_strip::{Options, operate};
 
 use super::insertions::Insertions;
+use super::mutations::{self, Mutation};
 use super::revivals::Unguarded;
 use super::{guards, messages, mistake, rejections, selection};
 
@@ -18,6 +20,8 @@ use super::{guards, messages, mistake, rejections, selection};
 const STACK_BYTES: usize = 512 << 20;
 /// Limit on nested brackets, so that the parser's stack suffices.
 const DEPTH_MAX: usize = 1000;
+const MUTATION: &str = "which all entities share, so the command would fail. Change a copy, keep the value in the state, or \
+    mark a deliberate cache with cache(…)";
 
 /// Keeps the parser's first complaint, and its position in the source map.
 #[derive(Clone, Default)]
@@ -47,7 +51,25 @@ pub(super) fn unguarded_messages(file: &str, source: &str) -> Vec<Unguarded> {
     with_large_stack(file, source, |_, source| Ok(messages::find_unguarded(source))).unwrap_or_default()
 }
 
-/// What a module of a strict project needs in addition. `is_own` tells whether the code at an offset is the user's own.
+/// The statements of these source files with which a command would change what a module holds. It skips files that cannot be parsed.
+pub(super) fn find_mutations(files: &BTreeMap<String, String>) -> Vec<Mistake> {
+    let mut files = files.clone();
+    files.retain(|file, source| check_depth(file, source).is_ok());
+
+    let search = move |_: &str, _: &str| {
+        let parse = |(file, source)| Some(((file, source), rejections::parse(source, selection::is_typed(file))?));
+        let all = files.iter().map(|(file, source)| (file.as_str(), source.as_str()));
+        let (parsed, modules): (Vec<_>, Vec<_>) = all.filter_map(parse).unzip();
+        let mistake = |Mutation { module, offset, variable }| {
+            let (file, source) = parsed[module];
+            at_offset(file, source, offset, format!("this changes {variable}, {MUTATION}"))
+        };
+        Ok(mutations::find(&modules).into_iter().map(mistake).collect())
+    };
+    with_large_stack("", "", search).unwrap_or_default()
+}
+
+/// The guards that a module needs. `is_own` tells whether the code at an offset is the user's own.
 pub(super) fn find_guards(
     file: &str,
     code: &str,

@@ -67,14 +67,18 @@ impl Change {
         Some(Self { kind: None, text, is_warning: false, accept: None })
     }
 
-    /// A warning if the project becomes strict, or ceases to be.
-    pub fn of_strictness(before: &Modules, after: &Modules) -> Option<Self> {
-        let text = match (before.contains_key(STRICT_MODULE), after.contains_key(STRICT_MODULE)) {
-            (false, true) => {
-                "the project becomes strict: a command fails if it changes what a module holds, and le or gt with a bare day \
-                 on a field of times is refused"
+    /// A warning if the code gains guards, or loses some.
+    pub fn of_guards(before: &Modules, after: &Modules) -> Option<Self> {
+        let guards = |modules: &Modules| (modules.contains_key(STRICT_MODULE), super::is_guarded(modules));
+        let text = match (guards(before), guards(after)) {
+            ((false, _), (true, _)) => {
+                "from now on, a command fails if it changes what a module holds, and le or gt with a bare day on a field of \
+                 times is refused"
             }
-            (true, false) => "the project is no longer strict, so a command can change what other entities see",
+            ((_, false), (_, true)) => {
+                "from now on, a command also fails if it changes what a module holds in a closure or a private field"
+            }
+            (had, has) if has < had => "these files lack guards, so a command can change what other entities see",
             _ => return None,
         };
         Some(Self { kind: None, text: text.to_owned(), is_warning: true, accept: None })

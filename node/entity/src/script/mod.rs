@@ -67,9 +67,19 @@ pub use usage::{BusyEntity, CommandTotals};
 /// Type of the event that gives an entity the state of a higher version. Its data is `{"from":0,"to":1}`.
 pub const MIGRATED: &str = "berth-migrated";
 
-/// A deployment that has a module of this name is that of a strict project: commands cannot change what its modules hold, and
-/// ambiguous bounds are refused. The setting is a module, so that it is compared, kept and rolled back with the code.
+/// A deployment that has a module of this name is *strict*: what its modules hold is frozen, and ambiguous bounds are refused.
+/// `berth` adds the module to every deployment; in release 0.7.0, a project could choose. The mark is a module, so that it is
+/// compared, kept and rolled back with the code.
 pub const STRICT_MODULE: &str = "berth.strict.js";
+
+/// Begins [`STRICT_MODULE`] if the code also guards closures and private fields, which that of release 0.7.0 does not. It is
+/// stored, so it never changes.
+pub const GUARDED_SOURCE: &str = "import \"berth/strict\"; // With all guards.\n";
+
+/// True if `berth` has added all guards to these modules.
+pub fn is_guarded(modules: &Modules) -> bool {
+    modules.get(STRICT_MODULE).is_some_and(|source| source.starts_with(GUARDED_SOURCE))
+}
 
 /// A hash of 128 bits for stored JSON.
 fn short_hash(bytes: &[u8]) -> String {

@@ -1,6 +1,6 @@
 //! What a command leaves in a module reaches no other entity silently.
 
-use berth_node_entity::script::{Origin, Origins};
+use berth_node_entity::script::{GUARDED_SOURCE, Origin, Origins, STRICT_MODULE};
 
 use super::*;
 
@@ -25,6 +25,25 @@ fn development_exposes_variables_of_modules() {
     go(&mut session, json!({})).unwrap();
     session.step(json!({ "step": "command", "command": "keep", "body": {} })).unwrap();
     assert!(is_exposed(go(&mut session, json!({}))));
+}
+
+#[test]
+fn a_strict_deployment_of_release_7_keeps_its_rules() {
+    // These calls are those that `berth` has added in that release.
+    let held = r#"const url = new URL("https://a.example"), late = new Error(), weak = new WeakMap([[url, []]]);
+        import{hold as berth$hold,variable as berth$variable}from"berth/strict";berth$hold([()=>url,()=>late,()=>weak,]);"#;
+    let is_refused = |code: &str, mark: &str| {
+        let mut files = modules(&(kind_with(&format!("() => set({code})"), "") + held));
+        files.insert(STRICT_MODULE.to_owned(), mark.to_owned());
+        let mut session = Session::new(load(&crate::host(PATIENT), files).unwrap(), "a", "x").unwrap();
+        go(&mut session, json!({})).is_err_and(|error| error.contains("cannot change what a module holds"))
+    };
+
+    let earlier = "import \"berth/strict\";\n";
+    assert!(is_refused(r#"berth$variable("calls",()=>calls,berth$value=>calls=berth$value).value++"#, earlier));
+    for code in ["url.pathname = 'b'", "late.detail = 1", "weak.get(url).push(1)"] {
+        assert_eq!([earlier, GUARDED_SOURCE].map(|mark| is_refused(code, mark)), [false, true], "{code}");
+    }
 }
 
 #[test]

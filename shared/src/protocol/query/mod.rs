@@ -30,7 +30,7 @@ use crate::part::PartId;
 use crate::protocol::message::{Consistency, Listed, ReadPosition};
 use crate::protocol::shard_map::ShardOwner;
 
-/// The keyword that is true at the top of a [`Catalog`]'s schema if the kind belongs to a strict project.
+/// The keyword that is true at the top of a [`Catalog`]'s schema if the kind belongs to a strict deployment.
 pub const STRICT_KEYWORD: &str = "x-berth-strict";
 /// Limit on the entities of a page.
 pub const LIMIT_MAX: u32 = 1000;

@@ -1,4 +1,4 @@
-// Strict projects: a command that changes what a module holds fails at its line, with and without esbuild, in tests and in production.
+// The guards: a command that changes what a module holds fails at its line, with and without esbuild, in tests and in production.
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
@@ -8,10 +8,10 @@ import { dirname, join } from "node:path";
 import { after, test } from "node:test";
 import { programs, startBerth, until } from "./harness.js";
 
-const scratch = mkdtempSync(join(tmpdir(), "berth-strict-"));
+const scratch = mkdtempSync(join(tmpdir(), "berth-guards-"));
 after(() => rmSync(scratch, { recursive: true }));
 
-const HELD = `import { cache, kind, reject, t } from "berth"; import data, { bump, shared } from "./lib/data.ts";
+const HELD = `import { cache, kind, reject, t } from "berth"; import data, { bump, shared } from "./lib/data.ts"; import * as kept from "./lib/kept.ts";
 const DEFAULTS = { iban: "", fees: { cents: [3, 1] } }, { part } = { part: [0] }, größe = {}, URL = {};
 const prices = new Map([["tea", { cents: 1 }]]), tags = new Set([["a"]]), weak = new WeakMap(), frozen = Object.freeze(new Map());
 const epoch = new Date(0), bytes = new Uint8Array(2), ids = (function* () { for (let id = 0; ; ) yield id++; })();
@@ -25,6 +25,8 @@ const tally = new Tally(), initial = { list: [] as number[] }; function helper()
 (globalThis as any).config = { mode: "a" };
 const rates = cache(new Map()), memo = cache({ table: null as number[] | null });
 const early = cache(new Map([["a", { list: [] }]])), slots = cache([[0]]), marks = cache(new Set()), byKey = cache(new WeakMap());
+const BASE = new globalThis.URL("https://a.example/?a=1"), view = new DataView(new ArrayBuffer(1)), LATE = new Error("late");
+const notes = new WeakMap([[part, []]]), child = Object.create({ list: [] });
 `;
 /** Commands that must fail, each with the changing statement. */
 const CHANGES = [
@@ -40,6 +42,8 @@ const CHANGES = [
   "rates.set('a', { full: 1 }).get('a').full = 2", "rates.set('b', { deep: new Map() }).get('b').deep.set(1, 1)", "(memo.other = [1]).push(2)",
   "early.get('a').list.push(1)", "slots[0].push(1)", "slots[slots.push({}) - 1].x = 1", "[...marks.add([])][0].push(1)",
   "byKey.set(part, {}).get(part).x = 1",
+  "BASE.pathname = 'b'", "BASE.searchParams.set('a', 2)", "view.setInt8(0, 1)", "LATE.detail = 1", "notes.get(part).push(1)",
+  "child.list.push(1)", "child.x = 1", "kept.push(1)",
 ];
 /** Commands that must fail in a function on this line of lib/data.ts. */
 const INDIRECT = { "bump.closure()": 3, "bump.list()": 4, "bump.block()": 5, "bump.Secret.next()": 6, "bump.Secret.note()": 7 };
@@ -52,6 +56,37 @@ bump.Secret = class { static #calls = 0; static #notes: number[] = []; static ne
   static note() { return this.#notes.push(1); } };
 export default { list: [] };
 `;
+/** The lines of lib/kept.ts, which has no semicolons at their ends. A call beside a line must fail there. */
+const KEPT = [
+  ["import { cache } from 'berth'"],
+  ["export function counter() { let calls = 0; return () => ++calls }; export const next = counter()", "next()"],
+  ["export const memoize = (work, seen = new Map()) => (key) => seen.set(key, work(key)).get(key), half = memoize((n) => n / 2)", "half(2)"],
+  ["export const last = ((it) => (next) => (it = next))(0)", "last(1)"],
+  ["export const lazy = (function () { var table; return () => (table ??= [1]) })()", "lazy()"],
+  ["const box = ({ list }) => ({ get all() { return list }, set all(it) { [list] = [it] } }); export const boxed = box({ list: [] })", "boxed.all = []"],
+  ["const nest = () => { let deep = 0; return () => () => { for (deep of [1]); } }; export const nested = nest()", "nested()()"],
+  ["export const each = []; for (const list of [[]]) each.push(() => list.push(1))", "each[0]()"],
+  ["for (let at = 0; at < 1; at++) each.push(() => at--)", "each[1]()"],
+  ["try { throw [] } catch (list) { each.push(() => list.push(1)) }", "each[2]()"],
+  ["switch (1) { case 1: const list = []; each.push(() => list.push(1)) }", "each[3]()"],
+  ["function collect() { return () => arguments[0].push(1) }; export const collected = collect([])", "collected()"],
+  ["export const { add } = new (class { list = []; add = () => this.list.push(1) })()", "add()"],
+  ["export const { note } = new (class { constructor() { this.note = () => (this.last = 1) } })()", "note()"],
+  ["export const { mark } = class { static list = []; static mark = () => this.list.push(1) }", "mark()"],
+  ["export const push = [].push.bind([])"],
+  ["export class Account { #cents = 0; #notes = []; #rate; #known = 1"],
+  ["  pay() { return ++this.#cents }", "account.pay()"],
+  ["  note() { return this.#notes.push(1) }", "saving.note()"],
+  ["  get rate() { return (this.#rate ??= 2) }", "account.rate"],
+  ["  static clear(it) { ({ cents: it.#cents } = { cents: 0 }) }", "Account.clear(kept.saving)"],
+  ["  get known() { return (this.#known ??= 2) } }"],
+  ["export const account = new Account(), saving = new (class extends Account {})(), recent = cache(new Account())"],
+  ["export const cached = (() => { const seen = cache(new Map()); return (key) => seen.set(key, 1).get(key) })()"],
+  ["export function sum(all) { let total = 0, steps = 0, step; all.forEach((it) => { const n = it"],
+  ["  total += n"],
+  ["  step = () => { steps++ }"],
+  ["  [n].forEach(step) }); return [total, steps] }; export const three = sum([1, 2])"],
+];
 /** Commands that must pass, each with its reply. */
 const HARMLESS = {
   count: 4,
@@ -66,12 +101,18 @@ const HARMLESS = {
   "[rates.set('eur', 2).get('eur'), (memo.table ??= [7])[0]]": [2, 7],
   "[rates.set('c', cache(new Map())).get('c').set(1, 1).size, rates.delete('c'), (memo.last = [1]), delete memo.last]": [1, true, [1], true],
   "((key) => (byKey.set(key, 1), key.push(2), key))([1])": [1, 2],
+  "((next) => next() + next())(kept.counter())": 3,
+  "[kept.memoize((n) => n + 1)(1), kept.cached('a'), kept.sum([3, 4]), kept.three]": [2, 1, [7, 2], [3, 2]],
+  "((it) => [it.pay(), it.note(), it.rate, kept.account.known])(new kept.Account())": [1, 1, 2, 1],
+  "(kept.recent.pay(), kept.recent.note(), kept.recent.rate)": 2,
+  "((url) => ((url.pathname = 'b'), [url.href, BASE.searchParams.get('a')]))(new globalThis.URL(BASE))": ["https://a.example/b?a=1", "1"],
 };
 
 const FIRST_LINE = HELD.split("\n").length + 2;
 const FAILING = [
   ...CHANGES.map((code, at) => [code, `box.ts:${FIRST_LINE + at}:`]),
   ...Object.entries(INDIRECT).map(([code, line]) => [code, `lib/data.ts:${line}:`]),
+  ...KEPT.flatMap(([, call], at) => (call ? [[`kept.${call}`, `lib/kept.ts:${at + 1}:`]] : [])),
 ];
 const BODIES = [...FAILING.map(([code]) => `{ ${code}; return {}; }`), ...Object.keys(HARMLESS).map((code) => `({ reply: ${code} })`)];
 const BOX = `${HELD}export default kind({ name: "box", state: t.any(), initial, events: {}, evolve: {},
@@ -82,7 +123,12 @@ ${BODIES.map((body, at) => `    c${at}: () => ${body},`).join("\n")}
 const REPLIES = [...FAILING.map(() => null), ...Object.values(HARMLESS)];
 const TESTS = `import { scenario, test } from "berth/test"; import box from "./box.ts";
 ${JSON.stringify(REPLIES)}.forEach((reply, at) => test("c" + at, () => void scenario(box).when("c" + at).thenReply(reply)));`;
-const FILES = { "kinds/berth.json": '{ "strict": true }', "kinds/box.ts": BOX, "kinds/lib/data.ts": DATA, "kinds/box.test.ts": TESTS };
+const FILES = {
+  "kinds/box.ts": BOX,
+  "kinds/box.test.ts": TESTS,
+  "kinds/lib/data.ts": DATA,
+  "kinds/lib/kept.ts": KEPT.map(([line]) => line).join("\n"),
+};
 
 /** Writes a project with these installed packages, and returns a function that runs `berth` in it. */
 function project(files, packages = []) {
@@ -103,7 +149,7 @@ for (const [how, packages] of [["without esbuild", []], ["in a bundle", ["esbuil
   test(`every change fails at its line ${how}`, () => {
     const output = project(FILES, packages)("test", "kinds");
     const reportOf = (at) => new RegExp(`FAIL {2}box.test.ts: c${at}\\n(.*)`).exec(output)?.[1] ?? "it has passed";
-    const isExplained = (report, place) => report.includes(place) && /in a strict project|its lastIndex/.test(report);
+    const isExplained = (report, place) => report.includes(place) && /cannot change what a module holds|its lastIndex/.test(report);
     const reports = FAILING.map(([code, place], at) => isExplained(reportOf(at), place) || `${code}: ${reportOf(at)}`);
     assert.deepEqual(reports.filter((report) => report !== true), [], output.slice(0, 500));
     assert.ok(output.includes(`${Object.keys(HARMLESS).length} passed, ${FAILING.length} failed`), output.slice(-3000));
@@ -120,9 +166,6 @@ test("production fails the same commands, and logs the line", async (context) =>
     assert.deepEqual([response.status, (await response.json()).reply ?? null], [at < FAILING.length ? 500 : 200, reply], BODIES[at]);
     if (at === 0) await until("its line to be logged", () => cluster.gateway.log().includes(FAILING[0][1]));
   }
-
-  const seat = { "kinds/box.js": 'import { kind, t } from "berth"; kind({ name: "box", state: t.any(), initial: {}, commands: {}, events: {}, decide: {}, evolve: {} });' };
-  assert.match(project(seat)("deploy", "kinds", "--dry-run", "--url", cluster.admin), /the project is no longer strict/);
 });
 
 test("packages keep their own caches", () => {
@@ -138,20 +181,19 @@ test("packages keep their own caches", () => {
     "kinds/box.test.ts": `import { scenario, test } from "berth/test"; import box from "./box.ts";
       test("go", () => void scenario(box).when("go").thenReply(3)); test("add", () => void scenario(box).when("add"));`,
   };
-  assert.match(project(files, ["esbuild"])("test", "kinds"), /ok {4}box.test.ts: go\nFAIL .*\n.*box.ts:4:.*in a strict project/);
+  assert.match(project(files, ["esbuild"])("test", "kinds"), /ok {4}box.test.ts: go\nFAIL .*\n.*box.ts:4:.*cannot change what a module holds/);
 });
 
-test("the setting is checked and advised", () => {
-  const check = (settings) => project({ ...FILES, "kinds/berth.json": settings })("check", "kinds");
-  assert.match(check('{\n  "strcit": true }'), /kinds\/berth.json:2:\d+: unknown field `strcit`, expected `strict`/);
-  assert.match(check('{ "strict": "true" }'), /berth.json:1:\d+: invalid type: string "true", expected a boolean/);
-  assert.match(check("strict"), /berth.json:1:1: .*the file should be like \{ "strict": true \}/);
-  assert.match(check('{ "strict": false }'), /box.ts:1:\d+: .*'cache'.*only strict projects have it/);
-
-  const berth = project({});
-  berth("init", ".");
-  assert.doesNotMatch(berth("check", "kinds"), /not strict/);
-  const released = { "kinds/a.js": 'import { kind, t } from "berth"; kind({ name: "a", state: t.any(), initial: 0, commands: {}, events: {}, decide: {}, evolve: {} });' };
-  assert.match(project(released)("check", "kinds"), /not strict.* write \{ "strict": true \} into kinds\/berth.json/);
-  assert.doesNotMatch(project({ ...released, "kinds/berth.json": '{ "strict": false }' })("check", "kinds"), /not strict/);
+test("check and deploy name a line before any command runs", () => {
+  const berth = project({
+    // Release 0.7.0 has read this file.
+    "kinds/berth.json": '{ "strict": true }',
+    "kinds/a.ts": `import { kind, t } from "berth"; const DEFAULTS = { iban: "" };
+      kind({ name: "a", state: t.any(), initial: 0, commands: { go: t.any() }, events: {}, evolve: {},
+        decide: { go: (_, body: object) => ({ reply: Object.assign(DEFAULTS, body) }) } });`,
+  });
+  const checked = berth("check", "kinds");
+  assert.match(checked, /^kinds\/a.ts:3:54: this changes DEFAULTS, which all entities share/);
+  assert.doesNotMatch(checked, /The kinds load/);
+  assert.match(berth("deploy", "kinds", "--out", "kinds.json"), /^warning: kinds\/a.ts:3:54: this changes DEFAULTS/m);
 });
