@@ -231,7 +231,7 @@ async fn read_for_everybody_obeys_the_rules() {
         ("GET room/a", 404),
         ("GET room/a?version=1", 404),
         ("GET room/a/events", 404),
-        ("GET room", 403),
+        ("GET room", 401),
         ("POST room/a/events", 401),
         ("POST room/b/open", 401),
         ("GET /v1/feed?kind=room", 401),
