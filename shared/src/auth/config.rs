@@ -380,7 +380,7 @@ mod tests {
         let is_valid = |issuer: &str, path: &str, trusted: &[&str]| {
             let claims = [("claim".to_owned(), path.to_owned())].into();
             let trusted_tenants = trusted.iter().map(|tenant| (*tenant).to_owned()).collect();
-            JwtConfig { claims, trusted_tenants, ..jwt(issuer, "shop") }.validate().is_ok()
+            JwtConfig { trusted_tenants, claims, ..jwt(issuer, "shop") }.validate().is_ok()
         };
         let all = "https://id.test/{tenantid}/v2.0";
 
