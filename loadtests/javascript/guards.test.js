@@ -71,7 +71,7 @@ const KEPT = [
   ["switch (1) { case 1: const list = []; each.push(() => list.push(1)) }", "each[3]()"],
   ["function collect() { return () => arguments[0].push(1) }; export const collected = collect([])", "collected()"],
   ["export const { add } = new (class { list = []; add = () => this.list.push(1) })()", "add()"],
-  ["export const { note } = new (class { constructor() { this.note = () => (this.last = 1) } })()", "note()"],
+  ["export const { note } = new (class { constructor() { this.note = () => Object.assign(this, { last: 1 }) } })()", "note()"],
   ["export const { mark } = class { static list = []; static mark = () => this.list.push(1) }", "mark()"],
   ["export const push = [].push.bind([])"],
   ["export class Account { #cents = 0; #notes = []; #rate; #known = 1"],
