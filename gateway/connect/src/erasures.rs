@@ -251,7 +251,8 @@ mod tests {
             } else {
                 erasures.follow(&records, &*store).await.unwrap();
             }
-            let left: Vec<_> = store.list(None, 9).await.unwrap().into_iter().map(|letter| letter.id).collect();
+            let mut left: Vec<_> = store.list(None, 9).await.unwrap().into_iter().map(|letter| letter.id).collect();
+            left.sort();
             assert_eq!(left, ["kept-deleted", "kept-erasure", "kept-later-command", "kept-reused"], "{is_sweep}");
         }
     }
