@@ -19,7 +19,7 @@ use super::{Caller, cluster, key};
 const DELTA: &str = "(\u{fffd}/\u{fffd}";
 /// Its migration fails for an entity whose topic is `broken`.
 const MASKING: &str = r#"stateVersion: 1, shownState: ["owner", "topic", "doorCode"], shownEvents: ["said", "coded"],
-    shownPast: true, migrate: (old) => (old.topic === "broken" ? null : { ...old, doorCode: old.doorCode.slice(-2) })"#;
+    migrate: (old) => (old.topic === "broken" ? null : { ...old, doorCode: old.doorCode.slice(-2) })"#;
 
 /// Deploys the kind `card`. `more` may replace members.
 async fn deploy(cluster: &TestCluster, more: &str) {
@@ -34,7 +34,7 @@ async fn deploy(cluster: &TestCluster, more: &str) {
             evolve: {{ said(card, {{ text }}) {{ card.topic = text; }}, coded(card, {{ code }}) {{ card.doorCode = code; }} }},
             indexes: [{{ on: ["topic"] }}, {{ on: ["doorCode"] }}, {{ on: ["owner"] }}, {{ on: ["owner", "doorCode"] }}],
             access: [allow.run(["say"], "anyone"), allow.read("anyone")],
-            shownState: ["owner", "topic"], shownEvents: ["said"], {more} }});"#
+            shownState: ["owner", "topic"], shownEvents: ["said"], shownPast: true, {more} }});"#
     );
     let upload = Upload { modules: [("card.js".to_owned(), source)].into(), remove: Vec::new() };
     assert!(cluster.gateways[0].deploy(upload).await.unwrap().complete);
@@ -87,11 +87,11 @@ async fn an_undeclared_past_shows_on_no_route() {
     }
     let shown = r#"shownState: ["owner", "topic", "doorCode"]"#;
     let retry = async || request(bob, "POST card/a/say AGAIN".to_owned(), r#"{"text":"hi"}"#.into()).await.1;
-    deploy(&cluster, &format!("{shown}, shownPast: true")).await;
+    deploy(&cluster, shown).await;
     assert_eq!(bob.get("card/a?version=1").await["state"]["doorCode"], HIDDEN);
     assert!(retry().await.contains(HIDDEN));
 
-    deploy(&cluster, shown).await;
+    deploy(&cluster, &format!("{shown}, shownPast: undefined")).await;
     assert_eq!(bob.get("card/a").await["state"]["doorCode"], "redacted");
     assert_eq!(bob.status("GET card/a?version=1").await, 403);
     assert_eq!(server.get("card/a?version=1").await["state"]["doorCode"], HIDDEN);

@@ -14,7 +14,7 @@ const DESK: &str = r#"import { allow, kind, reject, t } from "berth";
     const [none, users, text] = [t.object({}), t.array(t.string()), t.object({ text: t.string() })];
     const [co, STAFF] = [(id) => id.split("/")[0], { in: "@co.admins" }];
     kind({ name: "co", state: t.object({ admins: users, guests: users, quota: t.integer() /*field*/ }),
-        initial: { admins: [], guests: [], quota: 0 /*initial*/ },
+        initial: { admins: [], guests: [], quota: 0 /*initial*/ }, shownPast: true,
         access: [allow.run(["purge", "redeem"], { in: "admins" })], erasing: ["purge", "redeem"],
         commands: { found: none, add: t.object({ by: t.integer() }), purge: none, redeem: none },
         events: { founded: none, added: t.object({ by: t.integer() }) },
@@ -125,9 +125,7 @@ async fn a_migration_of_the_parent_changes_no_reader() {
 async fn rules_on_own_fields_see_only_migrated_states() {
     const RULES: &str = r#"access: [allow.run(["purge", "redeem"]"#;
     let read_by = |field: &str| {
-        format!(
-            r#"shownState: ["quota"], shownPast: true, access: [allow.read({{ in: "{field}" }}), allow.run(["purge", "redeem"]"#
-        )
+        format!(r#"shownState: ["quota"], access: [allow.read({{ in: "{field}" }}), allow.run(["purge", "redeem"]"#)
     };
     let cluster = started().await;
     deploy(&cluster, &[(RULES, read_by("admins").as_str())]).await;
