@@ -42,9 +42,10 @@ async fn token(shop: &Shop) -> String {
     format!("access_token={}", made["accessToken"].as_str().unwrap())
 }
 
-/// The number in an event, or else its type.
+/// The number in an event or a summary, or else its type.
 fn content(event: &Value) -> Value {
-    event["data"].get("n").unwrap_or(&event["type"]).clone()
+    let data = event["data"].get("profile").unwrap_or(&event["data"]);
+    data.get("n").unwrap_or(&event["type"]).clone()
 }
 
 /// The contents of a page, or the status of its refusal.
@@ -78,7 +79,7 @@ async fn users_see_nothing_before_a_deletion() {
 
     delete(&shop).await;
     put(&shop, 2, 1).await;
-    assert_eq!(history(&shop, "", &[KEY]).await, json!([HIDDEN, DELETED, HIDDEN, DELETED, 2]));
+    assert_eq!(history(&shop, "", &[KEY]).await, json!([HIDDEN, DELETED, "berth-summary", DELETED, 2]));
     assert_eq!((history(&shop, "limit=1", &[KEY]).await, first_state(&[KEY]).await), (json!([HIDDEN]), 404));
     assert_eq!(shop.status("GET", "order/a?version=5", &[KEY]).await, 200);
     assert_eq!((history(&shop, "limit=1", &[]).await, first_state(&[]).await), (json!([1]), 200), "a server sees all");
@@ -129,7 +130,7 @@ async fn a_stream_token_reads_one_entity() {
     delete(&shop).await;
     let between = token(&shop).await;
     for token in [&early, &first] {
-        assert_eq!(history(&shop, token, &[]).await, json!([1, DELETED, "berth-summary", DELETED]));
+        assert_eq!(history(&shop, token, &[]).await, json!([1, DELETED, 1, DELETED]));
     }
     assert_eq!(history(&shop, &between, &[]).await, json!([HIDDEN, DELETED, HIDDEN, DELETED]));
 

@@ -73,9 +73,10 @@ pub(super) struct Runner {
     /// Number of decisions so far. It seeds their random values, so these are the same in every run of a test.
     pub(super) decisions: u128,
     /// Undelivered messages from the entity to itself, by time of delivery, and then in the order in which they were sent.
-    own: BTreeMap<Timestamp, VecDeque<(Message, Option<Answer>)>>,
-    /// Receivers, answer commands and tags of unanswered messages to other entities, oldest first.
-    pub(super) unanswered: Vec<(EntityKey, String, Option<String>)>,
+    /// Each has the number of predecessors of the entity that has sent it, or has asked for it.
+    own: BTreeMap<Timestamp, VecDeque<(Message, Option<Answer>, u32)>>,
+    /// Unanswered messages to other entities, oldest first.
+    pub(super) unanswered: Vec<Unanswered>,
     /// Pending calls with their deadlines, oldest first.
     pub(super) calls: Vec<(Timestamp, Call)>,
     /// The commands that have taken effect in its decisions, also on relatives.
@@ -85,6 +86,16 @@ pub(super) struct Runner {
     /// The other entities. A world lends all of its own for one step.
     pub(super) relatives: BTreeMap<EntityKey, Runner>,
     pub(super) is_in_world: bool,
+}
+
+/// A message that waits for its answer.
+pub(super) struct Unanswered {
+    receiver: EntityKey,
+    /// The command of the answer.
+    pub(super) answer: String,
+    tag: Option<String>,
+    /// The number of predecessors of its sender.
+    predecessors: u32,
 }
 
 /// What one step of a scenario did.
@@ -275,13 +286,16 @@ impl Runner {
         if self.answer_claim(command, outcome, effects)? {
             return Ok(());
         }
-        let Some(position) = self.unanswered.iter().position(|(_, answer, _)| answer == command) else {
+        let Some(position) = self.unanswered.iter().position(|asked| asked.answer == command) else {
             let claims = self.claims.unanswered.iter().filter_map(|claim| claim.body["answer"].as_str());
-            let messages = self.unanswered.iter().map(|(_, answer, _)| answer.as_str());
+            let messages = self.unanswered.iter().map(|asked| asked.answer.as_str());
             let outstanding = messages.chain(claims).map(str::to_owned).collect();
             return Err(Error::NotAsked { command: command.to_owned(), outstanding });
         };
-        let (from, _, tag) = self.unanswered.remove(position);
+        let Unanswered { receiver: from, tag, predecessors, .. } = self.unanswered.remove(position);
+        if predecessors != self.predecessors {
+            return Ok(());
+        }
         self.answer = Some(Box::new(Answer::of_json(tag.as_deref(), detail.to_owned())));
         self.receive(&from, &answer_message(&self.key, command, outcome, order), effects).map(drop)
     }
@@ -346,9 +360,12 @@ impl Runner {
 
     fn deliver_own(&mut self, effects: &mut Effects) -> Result<(), Error> {
         let Some((at, mut messages)) = self.own.pop_first() else { return Ok(()) };
-        let Some((message, details)) = messages.pop_front() else { return Ok(()) };
+        let Some((message, details, predecessors)) = messages.pop_front() else { return Ok(()) };
         if !messages.is_empty() {
             self.own.insert(at, messages);
+        }
+        if details.is_some() && predecessors != self.predecessors {
+            return Ok(());
         }
         self.warn_of_received(&self.key, &message);
         self.answer = details.map(Box::new);
@@ -358,7 +375,7 @@ impl Runner {
         if let Some(answer) = &message.answer {
             let answer = answer_message(&self.key, answer, &outcome, &effects.reply_order());
             let details = Answer::of_json(message.tag_json().as_deref(), effects.detail_of(&outcome));
-            self.own.entry(self.now).or_default().insert(place, (answer, Some(details)));
+            self.own.entry(self.now).or_default().insert(place, (answer, Some(details), predecessors));
         }
         Ok(())
     }
@@ -409,7 +426,6 @@ impl Runner {
         }
         if !self.exists && self.version > 0 {
             self.predecessors += 1;
-            self.unanswered.clear();
         }
         self.version += events.len() as Version;
         self.has_expired = false;
@@ -433,9 +449,11 @@ impl Runner {
             if (message.kind.as_str(), message.id.as_str()) == (self.key.kind(), self.key.id()) {
                 message.if_exists |= self.expiry.is_some();
                 let at = message.at.map_or(self.now, |at| at.max(self.now));
-                self.own.entry(at).or_default().push_back((message.clone(), None));
+                self.own.entry(at).or_default().push_back((message.clone(), None, self.predecessors));
             } else if let (Some(answer), Ok(to)) = (&message.answer, EntityKey::new(&message.kind, &message.id)) {
-                self.unanswered.push((to, answer.clone(), message.tag_json()));
+                let tag = message.tag_json();
+                let predecessors = self.predecessors;
+                self.unanswered.push(Unanswered { receiver: to, answer: answer.clone(), tag, predecessors });
             }
             self.warn_of_sent(&message);
             effects.messages.push(message);

@@ -180,7 +180,7 @@ impl<'a> Generator<'a> {
             return Some(Step::Start(runner.key.clone()));
         }
         // An operator can drop any message.
-        let messages = runner.unanswered.iter().map(|(_, answer, _)| (answer.as_str(), "failed"));
+        let messages = runner.unanswered.iter().map(|asked| (asked.answer.as_str(), "failed"));
         let claims =
             runner.claims.unanswered.iter().filter_map(|claim| Some((claim.body["answer"].as_str()?, "taken")));
         let (command, code) = *self.random.pick(&messages.chain(claims).collect::<Vec<_>>())?;
