@@ -241,7 +241,7 @@ fn runs_reach_deleted_relatives_only_on_request() {
         return set(1);
     }";
     let mut session = child(&crate::host(PATIENT), decide, "erasing: ['go']");
-    let mut refusal = |n: Value| go(&mut session, json!({ "n": n })).unwrap()["refusals"][0].take();
+    let mut refusal = |n: Value| go(&mut session, json!({ "n": n })).unwrap()["refusals"][0].clone();
     assert!(refusal(json!({ "step": "withdraw" })).is_null());
 
     let plain = refusal(json!({ "step": "use" }));
