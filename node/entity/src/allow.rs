@@ -12,6 +12,7 @@
 ///     Allow::run(&["open"], New),
 ///     Allow::run(&["invite", "say"], In("members")),
 ///     Allow::read(In("members")),
+///     Allow::read(Claim("roles", "moderator")).shows_state(&["reports"]).shows_events(&["reported"]),
 ///     Allow::delete(In("owner")),
 ///     Allow::delete(Claim("roles", "moderator")),
 /// ];
@@ -20,6 +21,9 @@
 pub struct Allow {
     pub(super) action: Action,
     pub(super) who: Who,
+    /// The fields and the event types that the rule shows besides those of the kind.
+    pub(super) state: &'static [&'static str],
+    pub(super) events: &'static [&'static str],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +61,7 @@ pub enum Who {
 impl Allow {
     /// Allows running these commands, named as in URLs. The rule is checked against the state that `decide` would see.
     pub const fn run(commands: &'static [&'static str], who: Who) -> Self {
-        Self { action: Action::Run(commands), who }
+        Self::new(Action::Run(commands), who)
     }
 
     /// Allows reading and watching the [shown fields](super::Entity::SHOWN_STATE) and the
@@ -66,17 +70,38 @@ impl Allow {
     ///
     /// With [`Who::In`], the id of a deleted entity cannot be used again until it is erased, because its new readers would see the old history.
     pub const fn read(who: Who) -> Self {
-        Self { action: Action::Read, who }
+        Self::new(Action::Read, who)
     }
 
     /// Allows deleting the entity, if [`deletable`](super::Entity::deletable) agrees.
     pub const fn delete(who: Who) -> Self {
-        Self { action: Action::Delete, who }
+        Self::new(Action::Delete, who)
     }
 
     /// Allows setting a [presence](super::Entity::PRESENCE) and sending [broadcasts](super::Entity::BROADCASTS), to callers who may
     /// also read the entity. Every reader receives them, with the sender's principal.
     pub const fn signal(who: Who) -> Self {
-        Self { action: Action::Signal, who }
+        Self::new(Action::Signal, who)
+    }
+
+    /// Makes a rule for [reading](Self::read) show these fields too, written as in [`SHOWN_STATE`](super::Entity::SHOWN_STATE). A
+    /// user sees the additions of every rule that holds for them now.
+    #[must_use]
+    pub const fn shows_state(self, fields: &'static [&'static str]) -> Self {
+        Self { state: fields, ..self }
+    }
+
+    /// Like [`Self::shows_state`], for event types besides [`SHOWN_EVENTS`](super::Entity::SHOWN_EVENTS).
+    #[must_use]
+    pub const fn shows_events(self, event_types: &'static [&'static str]) -> Self {
+        Self { events: event_types, ..self }
+    }
+
+    pub(super) const fn has_additions(&self) -> bool {
+        !self.state.is_empty() || !self.events.is_empty()
+    }
+
+    const fn new(action: Action, who: Who) -> Self {
+        Self { action, who, state: &[], events: &[] }
     }
 }

@@ -31,6 +31,10 @@ pub struct Shown {
 }
 
 impl Names {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.state.is_empty() && self.events.is_empty()
+    }
+
     /// The names that both show. Of a field and a part of it, that is the part.
     pub(super) fn common(&self, other: &Self) -> Self {
         let is_within = |path: &str, field: &str| FieldPath::literal(path).is_within(&FieldPath::literal(field));

@@ -148,10 +148,22 @@ pub(super) struct Started {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "kebab-case")]
 pub(super) enum Rule {
-    Run { commands: Vec<String>, who: Callers },
-    Read { who: Callers },
-    Delete { who: Callers },
-    Signal { who: Callers },
+    Run {
+        commands: Vec<String>,
+        who: Callers,
+    },
+    Read {
+        who: Callers,
+        /// The rule's additions to `shown_state` and `shown_events`, as the script has spelled them.
+        #[serde(default, skip_serializing_if = "Names::is_empty")]
+        shows: Names,
+    },
+    Delete {
+        who: Callers,
+    },
+    Signal {
+        who: Callers,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -411,7 +423,9 @@ impl Definition {
         let who = Callers::who;
         let rule = |rule: &Rule| match rule {
             Rule::Run { commands, who: callers } => Allow::run(interned::texts(commands), who(callers)),
-            Rule::Read { who: callers } => Allow::read(who(callers)),
+            Rule::Read { who: callers, shows } => Allow::read(who(callers))
+                .shows_state(interned::texts(&shows.state))
+                .shows_events(interned::texts(&shows.events)),
             Rule::Delete { who: callers } => Allow::delete(who(callers)),
             Rule::Signal { who: callers } => Allow::signal(who(callers)),
         };
@@ -421,7 +435,7 @@ impl Definition {
 
 impl Rule {
     pub(super) fn callers(&self) -> &Callers {
-        let (Self::Run { who, .. } | Self::Read { who } | Self::Delete { who } | Self::Signal { who }) = self;
+        let (Self::Run { who, .. } | Self::Read { who, .. } | Self::Delete { who } | Self::Signal { who }) = self;
         who
     }
 }
