@@ -89,8 +89,6 @@ force:
   fullname: null
   # "https" or "http", to switch gateways.tls on or off, although requests fail until all gateways are replaced.
   scheme: null
-  # The new issuer of auth.jwt, if equal subjects there are the same people as at the previous one.
-  issuer: null
 
 # Authentication and encryption between nodes and gateways.
 peer:

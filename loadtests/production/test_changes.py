@@ -180,3 +180,31 @@ def test_lose_issuer(start_cluster, tmp_path):
         until("the keys are fetched", lambda: readiness(time.time() + 60) == 200)
         assert write(token) == 200
         until("the status is clean", lambda: status(cluster).returncode == 0)
+
+
+def test_change_issuer(start_cluster, tmp_path):
+    with Issuer(tmp_path, HOST) as issuer:
+        cluster = start_cluster(nodes=3)
+        gateway = cluster.gateway
+        jwt = {"AUDIENCE": AUDIENCE, "DEFAULT_ROLES": "write", "JWKS_URL": f"{issuer.url}/keys", "JWKS_CA_FILE": str(tmp_path / "ca.crt")}
+
+        def restart(**settings: str) -> None:
+            gateway.kill()
+            gateway.settings |= {f"BERTH_AUTH__JWT__{name}": value for name, value in (jwt | settings).items()}
+            gateway.start()
+
+        def write(name: str):
+            headers = {"authorization": f"Bearer {issuer.token('ann', iss=name)}"}
+            return ask(gateway.public, "POST", "/v1/entities/counter/a/add", {"by": 1}, headers)
+
+        restart(ISSUER="https://typo.test")
+        until("the gateway refuses the token", lambda: write("https://old.test").status == 401)
+        restart(ISSUER="https://old.test")
+        until("the corrected issuer works", lambda: write("https://old.test").status == 200)
+        time.sleep(2)
+
+        restart(ISSUER="https://new.test")
+        until("the status names the remedy", lambda: 'auth.jwt.replaces to "https://old.test"' in " ".join(status(cluster).stdout.split()))
+        assert (write("https://new.test").status, ask(gateway.admin, "GET", "/readyz").status) == (503, 503)
+        restart(ISSUER="https://new.test", REPLACES="https://old.test")
+        until("the new issuer works", lambda: write("https://new.test").status == 200)

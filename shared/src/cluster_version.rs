@@ -61,6 +61,8 @@ macro_rules! gates {
 gates! {
     /// Nodes answer the request for their status document. Nothing is stored, so each node that supports it is asked.
     STATUS_DOCUMENT = 24,
+    /// The system shard stores the issuers of users' tokens.
+    ISSUERS = 24,
 }
 
 impl ClusterVersion {

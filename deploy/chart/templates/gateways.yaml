@@ -9,7 +9,6 @@
 {{- if $adminTls }}{{ $_ := set $owned "admin_tls" "use gateways.adminTls" }}{{ end }}
 {{- include "berth.checkOwned" (dict "where" "gateways.settings" "settings" $settings "owned" $owned) }}
 {{- include "berth.checkPublicTls" . }}
-{{- include "berth.checkIssuers" . }}
 # Where clients go.
 apiVersion: v1
 kind: Service

@@ -70,16 +70,6 @@ def tls_behind_the_ingress_needs_consent(helm: str) -> None:
     expect(helm, serving(helm, tls), {f"{tls}-2": None, "force.scheme=https": "force.scheme=http "})
 
 
-def another_issuer_needs_consent(helm: str) -> None:
-    other = "https://other.example.com"
-    named = ISSUER.replace("auth.jwt.", "auth.jwt.issuers.shop.")
-    for before in (ISSUER, named):
-        after = before.replace("https://id.example.com", other)
-        cases = {after: f"force.issuer={other}", f"{after},force.issuer={other}": None, f"{after},force.issuer=x": "same subject"}
-        expect(helm, serving(helm, before), cases)
-    expect(helm, serving(helm, ISSUER), {ISSUER: None, named.replace("https://id.example.com", other): None})
-
-
 def only_new_issuers_must_prove_their_keys(helm: str) -> None:
     def readiness(objects: dict[str, Object], values: str) -> str:
         return str(upgraded(helm, objects, values).container("gateways")["readinessProbe"]["httpGet"]["path"])
@@ -121,7 +111,6 @@ CHECKS = [
     new_certificates_need_a_name,
     the_peer_secret_rotates_in_three_steps,
     tls_behind_the_ingress_needs_consent,
-    another_issuer_needs_consent,
     only_new_issuers_must_prove_their_keys,
     closed_metrics_get_a_key_that_only_reads,
     production_asks_for_what_is_missing,

@@ -24,6 +24,7 @@ pub mod extension;
 mod failed_commands;
 mod forward;
 pub mod grpc;
+mod issuers;
 mod local_nodes;
 mod mcp;
 mod metrics;

@@ -39,6 +39,9 @@ impl Readiness {
             // 503 that names the cause, and that they retry.
             KeyState::Known | KeyState::Unreachable => {}
         }
+        if self.guard.standings().any(|standing| standing.conflict().is_some()) {
+            return Some("the cluster's users come from another issuer than auth.jwt names; the log says what to do");
+        }
         if *self.lacks_kinds.borrow() {
             return Some("the folder of --kinds is not served yet, or has a mistake");
         }

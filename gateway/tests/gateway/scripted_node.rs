@@ -9,6 +9,7 @@ use berth_gateway::{Config, Handle};
 use berth_shared::cluster_version::{ClusterVersion, VersionReport};
 use berth_shared::ids::{ClusterId, NodeId, ShardId};
 use berth_shared::problem::Code;
+use berth_shared::protocol::issuers::Verdict;
 use berth_shared::protocol::message::{
     Consistency, Event, Execute, Executed, Listed, Push, ReadPosition, Refusal, Request, Response,
 };
@@ -302,6 +303,9 @@ impl Handler for Script {
             }
             Request::Status(parts) => return self.send_status(incoming, parts, Status::encode),
             Request::Survival { consistency, .. } => return incoming.reply.send(survived(consistency)),
+            Request::Issuer(_) => {
+                return incoming.reply.send(peer::encode(&Response::Issuer(Verdict::Accepted)).unwrap());
+            }
             Request::Results(_) => return incoming.reply.send(Bytes::new()),
             Request::Via { .. } => return incoming.reply.send(Outcome::NotSent.encode().unwrap()),
             _ => {}

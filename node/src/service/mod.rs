@@ -11,6 +11,7 @@ mod feed;
 mod following;
 mod from_nodes;
 mod held_groups;
+mod issuers;
 mod kinds;
 mod listing;
 pub mod owners;
@@ -329,6 +330,7 @@ impl Service {
                 send(reply, &Response::ActivityWithCalls(activity, calls));
             }
             Request::Status(parts) => self.send_status(parts, reply, Status::encode),
+            Request::Issuer(claim) => self.claim_issuer(claim, reply),
             Request::Version => send(reply, &Response::Version(self.versions.report())),
             Request::Owners => send(reply, &self.known_owners()),
             // A wrapper within a wrapper, or a retired request.

@@ -23,6 +23,7 @@ mod footprint;
 mod full_disks;
 mod growth;
 mod histories;
+mod issuers;
 mod lifecycle;
 mod limits;
 mod membership;

@@ -47,6 +47,8 @@ pub struct Config {
 pub struct JwtConfig {
     /// Required value of the claim `iss`. `{tenantid}` in it stands for the claim `tid`.
     pub issuer: Option<String>,
+    /// The issuer that the cluster remembers, if its subjects are the same people at the new one.
+    pub replaces: Option<String>,
     /// Required value, or one of the values, of the claim `aud`. In a token without it, of `client_id`, or else of `azp`.
     pub audience: Option<String>,
     /// Values that are accepted in place of `audience`.
@@ -79,6 +81,7 @@ impl Default for JwtConfig {
     fn default() -> Self {
         Self {
             issuer: None,
+            replaces: None,
             audience: None,
             other_audiences: Vec::new(),
             jwks_file: None,

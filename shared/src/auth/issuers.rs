@@ -6,11 +6,12 @@ use std::path::Path;
 use super::fetch::{Fetched, KeyState, Source, Url};
 use super::mismatch::Mismatch;
 use super::token::{self, KeySet, Rules};
-use super::{Error, JwtConfig, Principal, Refusal, grants};
+use super::{Error, JwtConfig, Principal, Refusal, Standing, grants};
 use crate::net::outgoing::{self, Proxies};
 use crate::net::tls;
 use crate::process::config::Environment;
 use crate::process::watched::{self, Fault, Watched};
+use crate::protocol::issuers::Claim;
 use crate::seam::Seams;
 
 /// Invariant: there is at least one, and fixed issuers come before those with a placeholder.
@@ -28,6 +29,7 @@ struct Issuer {
     rules: Rules,
     keys: Keys,
     mismatch: Mismatch,
+    standing: Standing,
     seams: Seams,
 }
 
@@ -57,7 +59,13 @@ impl Issuers {
         if resource.is_none() {
             issuer.mismatch.note(verdict.as_ref().err().copied(), token, || issuer.seams.clock.now());
         }
-        verdict
+        let principal = verdict?;
+        issuer.standing.admit(issuer.seams.spawner).await?;
+        Ok(principal)
+    }
+
+    pub(super) fn standings(&self) -> impl Iterator<Item = &Standing> {
+        self.0.iter().map(|issuer| &issuer.standing)
     }
 
     pub(super) fn mismatches(&self) -> Vec<String> {
@@ -69,7 +77,7 @@ impl Issuers {
                 rules.issuer, rules.audiences
             ))
         };
-        self.0.iter().filter_map(describe).collect()
+        self.0.iter().filter_map(describe).chain(self.standings().filter_map(Standing::conflict)).collect()
     }
 
     /// The number of keys that verify tokens.
@@ -126,7 +134,13 @@ impl Issuer {
                 Keys::Url(Box::new(Fetched::start(source, client, config.jwks_refresh.0, seams)))
             }
         };
-        Ok(Self { rules, keys, mismatch: Mismatch::default(), seams: seams.clone() })
+        let claim = Claim {
+            name: name.map(str::to_owned),
+            issuer: rules.issuer.clone(),
+            replaces: config.replaces.clone(),
+            is_used: false,
+        };
+        Ok(Self { rules, keys, mismatch: Mismatch::default(), standing: Standing::new(claim), seams: seams.clone() })
     }
 
     async fn check(&self, token: &[u8], resource: Option<&str>) -> Result<Principal, Refusal> {

@@ -11,6 +11,7 @@ mod kinds_with_rules;
 mod mismatch;
 mod refusals;
 mod signature;
+mod standing;
 mod stream_token;
 mod token;
 
@@ -32,6 +33,7 @@ pub use issuers::MissingKeys;
 pub use keys::ApiKey;
 pub use kinds_with_rules::KindsWithRules;
 pub use refusals::{AUDIT, About, Refusal};
+pub use standing::Standing;
 pub use stream_token::LIFE as STREAM_TOKEN_LIFE;
 #[cfg(any(test, fuzzing))]
 pub use token::fuzz;
@@ -298,9 +300,14 @@ impl Guard {
         self.policy.issuers().map(Issuers::missing_keys).unwrap_or_default()
     }
 
-    /// Describes each issuer whose tokens are all refused, probably because its `audience` or `issuer` is set wrongly.
+    /// Describes each issuer whose tokens are all refused, because its `audience` or `issuer` is probably wrong, or has changed.
     pub fn mismatches(&self) -> Vec<String> {
         self.policy.issuers().map(Issuers::mismatches).unwrap_or_default()
+    }
+
+    /// The cluster's verdict on each issuer.
+    pub fn standings(&self) -> impl Iterator<Item = &Standing> {
+        self.policy.issuers().into_iter().flat_map(Issuers::standings)
     }
 
     /// The worst state of the keys of all issuers.

@@ -60,13 +60,17 @@ pub enum Refusal {
     },
     /// No node has said yet which kinds have access rules.
     NoRules,
+    /// No node has said yet whether the cluster's users come from this issuer.
+    UnconfirmedIssuer,
+    /// The cluster's users come from another issuer.
+    ChangedIssuer,
     /// The caller is known, but lacks the role.
     Forbidden,
     /// A browser page of another origin asks for a change.
     ForeignPage,
 }
 
-const ALL: [Refusal; 21] = [
+const ALL: [Refusal; 23] = [
     Refusal::Missing,
     Refusal::Malformed,
     Refusal::OtherScheme,
@@ -86,6 +90,8 @@ const ALL: [Refusal; 21] = [
     Refusal::NoKeys,
     Refusal::NewSigner { retry_seconds: 0 },
     Refusal::NoRules,
+    Refusal::UnconfirmedIssuer,
+    Refusal::ChangedIssuer,
     Refusal::Forbidden,
     Refusal::ForeignPage,
 ];
@@ -94,7 +100,8 @@ impl Refusal {
     /// Value of `WWW-Authenticate` (RFC 6750, 3). Without a bearer credential it has no error code (3.1).
     pub fn challenge(self) -> &'static str {
         match self {
-            Self::Missing | Self::OtherScheme | Self::NoKeys | Self::NewSigner { .. } | Self::NoRules => "Bearer",
+            Self::Missing | Self::OtherScheme => "Bearer",
+            _ if self.retry_after().is_some() => "Bearer",
             Self::Malformed => "Bearer error=\"invalid_request\"",
             Self::Forbidden => "Bearer error=\"insufficient_scope\"",
             _ => "Bearer error=\"invalid_token\"",
@@ -104,7 +111,9 @@ impl Refusal {
     /// Time after which to retry, if the credential could not be judged yet.
     pub fn retry_after(self) -> Option<Duration> {
         match self {
-            Self::NoKeys | Self::NoRules => Some(Duration::from_secs(1)),
+            Self::NoKeys | Self::NoRules | Self::UnconfirmedIssuer | Self::ChangedIssuer => {
+                Some(Duration::from_secs(1))
+            }
             Self::NewSigner { retry_seconds } => Some(Duration::from_secs(retry_seconds.into())),
             _ => None,
         }
@@ -134,6 +143,8 @@ impl Refusal {
             Self::NoKeys => "no-keys",
             Self::NewSigner { .. } => "new-signer",
             Self::NoRules => "no-rules",
+            Self::UnconfirmedIssuer => "unconfirmed-issuer",
+            Self::ChangedIssuer => "changed-issuer",
             Self::Forbidden => "forbidden",
             Self::ForeignPage => "foreign-page",
         }
@@ -165,6 +176,8 @@ impl fmt::Display for Refusal {
                 "the token is signed with a key that is not known yet; the keys are being fetched again, so try again later"
             }
             Self::NoRules => "no node has said yet which kinds have access rules; try again later",
+            Self::UnconfirmedIssuer => "no node has confirmed the token's issuer yet; try again later",
+            Self::ChangedIssuer => "the token's issuer has replaced another one, and no operator has agreed to that",
             Self::Forbidden => "this credential does not allow that",
             Self::ForeignPage => "a web page from another origin may not make changes here",
         })

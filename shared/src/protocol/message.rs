@@ -248,6 +248,8 @@ pub enum Request<'a> {
     Retired47,
     /// Answered with a bare [`status::Status`].
     Status(status::Parts),
+    /// Answered with [`Response::Issuer`].
+    Issuer(super::issuers::Claim),
 }
 
 impl Request<'_> {
@@ -460,6 +462,7 @@ pub enum Response<'a> {
     Retired39,
     ActivityWithCalls(activity_view::Activity, activity_view::Calls),
     Retired41,
+    Issuer(super::issuers::Verdict),
 }
 
 /// Response to [`List`].

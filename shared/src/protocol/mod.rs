@@ -5,6 +5,7 @@ pub mod canonical;
 pub mod changes;
 pub mod feed;
 pub mod idempotency_key;
+pub mod issuers;
 pub mod message;
 pub mod peer;
 pub mod presence;

@@ -37,7 +37,7 @@ use crate::operations::Operations;
 use crate::operations::bypass::prevent_bypasses;
 use crate::operations::streams::Streams;
 use crate::readiness::Readiness;
-use crate::{grpc, local_nodes, served_by};
+use crate::{grpc, issuers, local_nodes, served_by};
 
 pub use handle::Handle;
 use ports::{Protocols, answer_admin, answer_public, answer_with_extension, listen, mcp_url, port_config, url};
@@ -118,6 +118,7 @@ async fn begin(
     let connections = Connections::start(nodes_config(&config), peer_seams, metrics.clone());
     let readiness = Readiness::new(guards.public.clone(), connections.routable(), config.awaits_kinds);
     observe(&connections, &metrics);
+    issuers::confirm(&guards.public, &connections, &seams);
 
     let forward =
         Forward::new(connections.clone(), seams.clone(), config.attempt_timeout.0, metrics.clone(), admission);

@@ -49,6 +49,10 @@ pub(super) enum Body<'a> {
     Raise {
         version: u16,
     },
+    Replace {
+        before: &'a str,
+        issuer: &'a str,
+    },
 }
 
 /// Makes the first plan from the founding record, while this node leads the system shard and there is no plan. Ends once there

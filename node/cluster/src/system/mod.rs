@@ -10,6 +10,7 @@
 mod ask;
 mod follow;
 mod founding;
+mod issuers;
 #[cfg(test)]
 pub(super) mod pair;
 mod retention;
@@ -30,6 +31,7 @@ use berth_node_storage::store;
 pub use ask::{adopt, initialise, restore};
 pub use follow::{applied_plan, first_plan, follow, stored_shards};
 pub use founding::{Founding, Settings};
+pub use issuers::claim_issuer;
 pub use retention::remove_old_plans;
 pub use timelines::{Timelines, applied_timelines, record_timelines};
 pub use version::{applied_version, raise_version};
@@ -194,7 +196,7 @@ impl Rejection for Refusal {
 
 /// Registry of the system shard, without the users' kinds.
 pub fn registry() -> Result<Registry, registry::Error> {
-    Registry::new().add(Cluster)?.add(version::Version)?.add(timelines::Archive)
+    Registry::new().add(Cluster)?.add(version::Version)?.add(timelines::Archive)?.add(issuers::Issuer)
 }
 
 /// Key of the plan's entity.

@@ -93,6 +93,10 @@ impl Reports {
         })
     }
 
+    pub fn is_development(&self) -> bool {
+        self.options.is_development
+    }
+
     pub fn activity(&self, ask: &Ask, now: BootInstant) -> Activity {
         self.activity_with_calls(ask, now).0
     }
