@@ -320,7 +320,7 @@ impl<'a> Append<'a> {
         }
     }
 
-    /// Verifies every entry. `message` is the buffer that the request was decoded from; batches share its memory.
+    /// Verifies every entry. `message` is the buffer that the request was decoded from.
     pub(super) fn to_raft<R: Runtime>(&self, message: &Bytes) -> io::Result<AppendEntriesRequest<Types<R>>> {
         let first = self.previous.map_or(Some(0), |previous| previous.index.checked_add(1));
         let first =
@@ -335,7 +335,7 @@ impl<'a> Append<'a> {
             let payload = match entry.payload {
                 Payload::Blank => EntryPayload::Blank,
                 Payload::Batch(bytes) => {
-                    let batch = Batch::decode(message.slice_ref(bytes)).map_err(io::Error::other)?;
+                    let batch = Batch::decode(keep(message, bytes)).map_err(io::Error::other)?;
                     EntryPayload::Normal(Proposal(Arc::new(batch)))
                 }
                 Payload::Membership(bytes) => EntryPayload::Membership(decode_membership(bytes)?),
@@ -350,6 +350,13 @@ impl<'a> Append<'a> {
             leader_commit: self.committed.map(to_raft),
         })
     }
+}
+
+/// Takes a batch out of its message. A small one is copied, because the journal keeps it for long, and counts only its own size,
+/// while a slice would keep the connection's whole buffer alive.
+fn keep(message: &Bytes, batch: &[u8]) -> Bytes {
+    const SHARED_BYTES_MIN: usize = 64 * 1024;
+    if batch.len() >= SHARED_BYTES_MIN { message.slice_ref(batch) } else { Bytes::copy_from_slice(batch) }
 }
 
 #[cfg(test)]
@@ -419,12 +426,12 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn entries_arrive_as_they_were_sent_without_a_copy() {
+    fn entries_arrive_as_they_were_sent_and_do_not_keep_their_buffer() {
         let message = encoded();
         let arrived = arrived(&message).unwrap();
         assert_eq!(format!("{arrived:?}"), format!("{:?}", request()));
         let EntryPayload::Normal(Proposal(batch)) = &arrived.entries[1].payload else { panic!("{arrived:?}") };
-        assert!(message.as_ptr_range().contains(&batch.bytes().as_ptr()), "its bytes are those of the message");
+        assert!(!message.as_ptr_range().contains(&batch.bytes().as_ptr()));
     }
 
     #[test]
