@@ -23,6 +23,8 @@ from websockets.sync.client import connect
 from harness import ROOT, WAIT_SECONDS_MAX, Client, ask
 
 PASSING_CODES = ("building", "in-progress", "overloaded", "unavailable", "unknown-outcome")
+PASSING_GRPC_CODES = ("ABORTED", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "UNAVAILABLE")
+MCP_HEADERS = {"accept": "application/json, text/event-stream", "mcp-protocol-version": "2025-11-25"}
 
 
 class Passing(AssertionError):
@@ -35,7 +37,7 @@ class Refused(Exception):
 
 @dataclass
 class Request:
-    operation: Literal["get", "command", "find", "totals", "feed"]
+    operation: Literal["get", "command", "history", "find", "totals", "feed"]
     kind: str
     id: str = ""
     # They have the names that REST gives them.
@@ -51,13 +53,22 @@ class Request:
 
     @property
     def path(self) -> str:
-        routes = {"totals": ["totals", self.kind], "feed": ["feed"]}
+        routes = {"history": ["entities", self.kind, self.id, "events"], "totals": ["totals", self.kind], "feed": ["feed"]}
         segments = routes.get(self.operation, ["entities", self.kind, self.id, self.command])
         return f"/v1/{'/'.join(filter(None, segments))}?{urlencode(self.parameters, doseq=True)}".rstrip("?")
 
     @property
     def headers(self) -> dict[str, str]:
         return {"idempotency-key": self.key} if self.key else {}
+
+    @property
+    def as_item(self) -> dict[str, Any]:
+        """Its form in a batch and on the socket."""
+        return {"method": self.method, "path": self.path, "headers": self.headers, **({"body": self.body} if self.command else {})}
+
+    @property
+    def as_watch(self) -> dict[str, str]:
+        return {"kind": self.kind, "id": self.id} if self.id else {"path": self.path}
 
 
 Transport = Callable[[Client, str, Request], Any]
@@ -92,11 +103,7 @@ def over_rest(gateway: Client, role: str, request: Request) -> Any:
 
 
 def over_socket(gateway: Client, role: str, request: Request) -> Any:
-    message: dict[str, Any] = {"method": request.method, "path": request.path, "headers": request.headers}
-    if request.is_live:
-        message = {"watch": {"kind": request.kind, "id": request.id} if request.id else {"path": request.path}}
-    elif request.command:
-        message["body"] = request.body
+    message = {"watch": request.as_watch} if request.is_live else request.as_item
 
     with connect("ws://{}:{}/v1/socket".format(*gateway.address), subprotocols=["berth.1"], proxy=None) as socket:
         socket.send(json.dumps({"auth": role}))
@@ -108,24 +115,28 @@ def over_socket(gateway: Client, role: str, request: Request) -> Any:
 
 
 def over_mcp(gateway: Client, role: str, request: Request) -> Any:
+    answer = checked(ask(gateway.address, "POST", "/mcp", mcp_call(request), {"authorization": f"Bearer {role}", **MCP_HEADERS}).json())
+    return checked(answer.get("error") or answer["result"]["structuredContent"])
+
+
+def mcp_call(request: Request) -> dict[str, Any]:
     tool: str = request.operation
     arguments = {"kind": request.kind, **({"id": request.id} if request.id else {}), **request.parameters}
     if request.command:
         tool = f"{request.kind.replace('.', '_')}_{request.command}"
-        arguments = {"id": request.id, "arguments": request.body, "idempotencyKey": request.key}
+        arguments = {"id": request.id, "arguments": request.body, "idempotencyKey": request.key, **request.parameters}
     elif arguments.get("include") == ["state"]:
         arguments["includeState"] = bool(arguments.pop("include"))
+    if "prefix" in arguments:
+        arguments["idPrefix"] = arguments.pop("prefix")
 
-    call = {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": tool, "arguments": arguments}}
-    headers = {"authorization": f"Bearer {role}", "accept": "application/json, text/event-stream", "mcp-protocol-version": "2025-11-25"}
-    answer = checked(ask(gateway.address, "POST", "/mcp", call, headers).json())
-    return checked(answer.get("error") or answer["result"]["structuredContent"])
+    return {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": tool, "arguments": arguments}}
 
 
 def over_grpc(gateway: Client, role: str, request: Request) -> Any:
     name, members = grpc_call(request)
-    method = grpc_descriptors().FindMethodByName(f"berth.v1.{name.replace('/', '.')}")
-    message = json_format.ParseDict(members, message_factory.GetMessageClass(method.input_type)())
+    request_type, response_type = grpc_types(name)
+    message = json_format.ParseDict(members, request_type())
 
     with grpc.insecure_channel("{}:{}".format(*gateway.address), [("grpc.enable_http_proxy", 0)]) as channel:
         # On the wire, a single response is a stream of one message.
@@ -133,11 +144,9 @@ def over_grpc(gateway: Client, role: str, request: Request) -> Any:
         try:
             first = next(call(message.SerializeToString(), WAIT_SECONDS_MAX, [("authorization", f"Bearer {role}")]))
         except grpc.RpcError as error:
-            is_passing = error.code().name in ("ABORTED", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "UNAVAILABLE")
-            raise (Passing if is_passing else Refused)(error.details()) from None
+            raise (Passing if error.code().name in PASSING_GRPC_CODES else Refused)(error.details()) from None
 
-    answer = message_factory.GetMessageClass(method.output_type).FromString(first)
-    return json.loads(json_format.MessageToJson(answer), object_hook=with_parsed_texts)
+    return json.loads(json_format.MessageToJson(response_type.FromString(first)), object_hook=with_parsed_texts)
 
 
 def with_parsed_texts(message: dict[str, Any]) -> dict[str, Any]:
@@ -149,18 +158,24 @@ def with_parsed_texts(message: dict[str, Any]) -> dict[str, Any]:
 def grpc_call(request: Request) -> tuple[str, dict[str, Any]]:
     """The method for a request, and its message."""
     given, entity = request.parameters, {"kind": request.kind, "id": request.id}
-    parts = (condition.split(":") for condition in given.get("where", []))
+    parts = (condition.split(":", 2) for condition in given.get("where", []))
     conditions = [{"field": name, "operator": f"OPERATOR_{operator.upper()}", "value": value} for name, operator, value in parts]
     selection, watch = {"kind": request.kind, "conditions": conditions}, "Watch" if request.is_live else ""
 
     match request.operation:
         case "command":
             command = {"command": request.command, "arguments": json.dumps(request.body), "idempotencyKey": request.key}
+            if "until" in given:
+                return "Workflows/ExecuteUntil", {"execute": entity | command, "until": given["until"]}
             return "Entities/Execute", entity | command
+        case "history":
+            return "Entities/Watch", entity | {"after": given.get("after", 0)}
         case "get" if "until" in given:
             return "Workflows/GetUntil", entity | given
         case "get" if "version" in given:
             return "Entities/Get", entity | {"atVersion": given["version"]}
+        case "get" if "at" in given:
+            return "Entities/Get", entity | {"atTime": given["at"]}
         case "get":
             return "Entities/Get", entity | {"consistency": f"CONSISTENCY_{given.get('consistency', 'linearizable').upper()}"}
         case "totals":
@@ -168,13 +183,21 @@ def grpc_call(request: Request) -> tuple[str, dict[str, Any]]:
         case "feed":
             return "Feed/Read", {"kinds": [request.kind], "prefix": given["prefix"], "view": "FEED_VIEW_STATES", "untilCaughtUp": True}
 
-    if "order" not in given:
-        return "Queries/List", {"kind": request.kind, "includeState": True}
+    if "order" not in given and not conditions:
+        return "Queries/List", {"kind": request.kind, "prefix": given.get("prefix", ""), "includeState": True}
 
-    query = selection | {"order": {"field": given["order"]}, "includeState": given.get("include") == ["state"]}
+    query = selection | {"limit": given.get("limit", 0), "includeState": given.get("include") == ["state"]}
+    if "order" in given:
+        query["order"] = {"field": given["order"]}
     if given.get("include") == ["peer"]:
-        return "References/Query", {"query": query, "include": ["peer"]}
+        return f"References/{watch or 'Query'}", {"query": query, "include": ["peer"]}
     return f"Queries/{watch}Query", query
+
+
+def grpc_types(name: str) -> tuple[Any, Any]:
+    """The classes of a method's request and response."""
+    method = grpc_descriptors().FindMethodByName(f"berth.v1.{name.replace('/', '.')}")
+    return message_factory.GetMessageClass(method.input_type), message_factory.GetMessageClass(method.output_type)
 
 
 @functools.cache
