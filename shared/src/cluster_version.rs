@@ -61,6 +61,8 @@ macro_rules! gates {
 gates! {
     /// Nodes answer the request for their status document. Nothing is stored, so each node that supports it is asked.
     STATUS_DOCUMENT = 24,
+    /// Rules for reading may show further fields and events. Deployments may have such rules, and nodes tell watches of them.
+    FIELDS_BY_READER = 24,
     /// The system shard stores the issuers of users' tokens.
     ISSUERS = 24,
 }

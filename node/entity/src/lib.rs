@@ -248,6 +248,7 @@ pub trait Entity: Send + Sync + 'static {
 
     /// The fields of the state that callers with the role `use` see, as dotted paths in its JSON. All others are left out of
     /// states and schemas, and cannot be queried. Replies and the texts of rejections are not filtered, so keep secrets out of them.
+    /// A rule can [show further fields](Allow::shows_state) to its own users.
     const SHOWN_STATE: &'static [&'static str] = &[];
 
     /// The types of the events that callers with the role `use` see in histories, with all their fields. Any other event appears as

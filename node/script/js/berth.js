@@ -3,7 +3,7 @@
 import { adviseSchedule, noteRejection } from "berth/advice";
 import { decimalSchema } from "berth/decimal";
 import { define } from "berth/definition";
-import { Rejection, isStandard, native } from "berth/shared";
+import { Mistake, Rejection, checkMembers, isStandard, members, native } from "berth/shared";
 import { markCache } from "berth/strict";
 
 export { decimal } from "berth/decimal";
@@ -27,11 +27,32 @@ export function cron(schedule, ...ignored) {
 }
 
 export const allow = {
-  run: (commands, ...who) => ({ action: "run", commands, who: all(who) }),
-  read: (...who) => ({ action: "read", who: all(who) }),
-  delete: (...who) => ({ action: "delete", who: all(who) }),
-  signal: (...who) => ({ action: "signal", who: all(who) }),
+  run: (commands, ...who) => rule({ action: "run", commands, who: all(who) }),
+  read: (...who) => rule({ action: "read", who: all(who) }),
+  delete: (...who) => rule({ action: "delete", who: all(who) }),
+  signal: (...who) => rule({ action: "signal", who: all(who) }),
 };
+
+/**
+ * Gives a rule the method `shows`, which is no part of its JSON.
+ * @type {(data: { action: string, shows?: object }) => object}
+ */
+function rule(data) {
+  return Object.defineProperty(data, "shows", { value: (/** @type {any} */ added) => showing(data, added) });
+}
+
+/** @type {(data: { action: string }, added: any) => object} */
+function showing(data, added) {
+  if (data.action !== "read") throw new Mistake(`only allow.read can show more, and allow.${data.action} cannot`);
+  checkMembers(added, members("state", "events"), "the argument of shows");
+  const { state = [], events = [] } = added;
+  for (const [member, names] of Object.entries({ state, events })) {
+    if (!Array.isArray(names) || names.some((name) => typeof name !== "string")) {
+      throw new Mistake(`${member} in shows must be an array of names`);
+    }
+  }
+  return { ...data, shows: { state, events } };
+}
 
 function all(conditions) {
   // As in ["id", "anyone"].map(allow.read), which also passes an index and the array.

@@ -7,11 +7,12 @@ use std::time::Duration;
 use berth_shared::caller::{Claims, Roles};
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::protocol::access::{ASKS_FIRST, Caller, FORCE, NO_SEQUENCES};
-use berth_shared::protocol::message::{Consistency, Execute, Executed, List, Refusal, Request, Response, Write};
+use berth_shared::protocol::access::{ASKS_FIRST, Caller, FOR_ALL_USERS, FORCE, NO_SEQUENCES};
+use berth_shared::protocol::message::{Execute, Executed, List, Refusal, Request, Response, Write};
 use bytes::Bytes;
 
 use super::Service;
+use super::query::differs_by_reader;
 use crate::entity::access::Access;
 use crate::shard::executor::command::{Answer, Client};
 use crate::shard::reads::end_user::EndUser;
@@ -49,12 +50,16 @@ impl Service {
             | Request::Events { kind, .. }
             | Request::Past { kind, .. }
             | Request::Watched { kind, .. }
+            | Request::WatchedByReader { kind, .. }
             | Request::Follow { kind, .. } => self.reading_user(caller, kind)?,
             Request::List(List { kind, prefix, .. }) | Request::ListStates(List { kind, prefix, .. }) => {
                 self.reading_user(caller, kind)?.for_listing(kind, prefix).map_err(forbidden)?
             }
             Request::Query(request) | Request::SharedQuery { request, .. } => {
                 let user = self.reading_user(caller, request.kind())?;
+                if caller.roles & FOR_ALL_USERS != 0 && differs_by_reader(request, &user) {
+                    return Err(forbidden("the kind's users see different fields, so they cannot share this query"));
+                }
                 match request.selection() {
                     Some(selection) => user.for_selection(selection).map_err(forbidden)?,
                     None => user,
@@ -123,18 +128,22 @@ impl Service {
                 {
                     // A replayed state is that of the first attempt, and the user may have been removed since. A child's state does
                     // not tell who may read it, and neither does one that a deployment has outdated meanwhile.
-                    let (reply, state) =
-                        (Bytes::copy_from_slice(reply), user.access.shown_at(state_version).state(state));
+                    let reply = Bytes::copy_from_slice(reply);
+                    let state = Bytes::copy_from_slice(state);
                     spawner.spawn(async move {
-                        let mut barred = user.barred_at(&reader, &key, Consistency::Stale, version).await;
+                        let mut judged = user.additions_now(&reader, &key, version).await;
                         for _ in 0..MIGRATION_LOOKS_MAX {
-                            let Err(Error::Migrating(_)) = barred else { break };
+                            let Err(Error::Migrating(_)) = judged else { break };
                             spawner.sleep(MIGRATION_PAUSE).await;
-                            barred = user.barred_at(&reader, &key, Consistency::Stale, version).await;
+                            judged = user.additions_now(&reader, &key, version).await;
                         }
-                        let is_shown = matches!(barred, Ok(None))
-                            && (!replayed || user.may_see_version(&reader, &key, version).await);
-                        let state = is_shown.then_some(&*state);
+                        let shown = match judged {
+                            Ok(Some(additions)) if !replayed || user.may_see_version(&reader, &key, version).await => {
+                                Some(user.access.state_for(additions, &state, state_version))
+                            }
+                            _ => None,
+                        };
+                        let state = shown.as_deref();
                         answer.send(Response::Executed(Executed { version, reply: &reply, state, replayed, seen }));
                     });
                 }

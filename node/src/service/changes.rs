@@ -46,7 +46,7 @@ impl Service {
         let referred =
             registry.indexes(kind).into_iter().flat_map(|indexes| indexes.references()).map(|(_, kind)| kind);
         for access in referred.chain([kind]).filter_map(|kind| registry.get(kind)?.access()) {
-            (access.query_schema(), format!("{:?}", access.readers())).hash(&mut hasher);
+            (access.query_schema(), format!("{:?}", (access.readers(), access.additions()))).hash(&mut hasher);
         }
         hasher.finish()
     }

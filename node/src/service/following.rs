@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::Version;
+use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::protocol::access::{Content, Followed, Readers};
+use berth_shared::protocol::access::{Added, AddingRule, Additions, Content, Followed, Readers};
 use berth_shared::protocol::message::{Consistency, Response};
 use berth_shared::protocol::peer::Reply;
 use berth_shared::protocol::tags::History;
@@ -13,17 +15,58 @@ use berth_shared::seam::BootInstant;
 
 use super::answering::Answering;
 use super::{Address, Service, TOO_MANY_POLLS, refuse};
+use crate::entity::access::{Access, Addition, Audience};
 use crate::shard::reads::end_user::{EndUser, Present};
 use crate::shard::reads::grounds::Grounds;
-use crate::shard::reads::reader::Error;
+use crate::shard::reads::reader::{EntityState, Error};
+
+/// An answer gets no further state for additions once it has so many bytes of them.
+const ADDED_BYTES_MAX: usize = 256 * 1024;
+
+/// The users for whom a gateway follows an entity.
+pub(super) struct Watching {
+    /// If it is set, no other principal is listed.
+    only: Option<Vec<String>>,
+    /// The additions that they had at the gateway's last read.
+    wanted: Vec<Additions>,
+}
+
+impl Watching {
+    pub(super) fn new(only: Option<Vec<&str>>, wanted: Vec<Additions>) -> Self {
+        Self { only: only.map(|only| only.into_iter().map(str::to_owned).collect()), wanted }
+    }
+
+    fn readers(&self, users: &Audience, key: &EntityKey, grounds: &Grounds) -> Readers {
+        let only: Option<Vec<_>> = self.only.as_ref().map(|only| only.iter().map(String::as_str).collect());
+        users.list_among(key, grounds.own.as_deref(), &grounds.ancestors, only.as_deref())
+    }
+
+    fn added(&self, access: &Access, key: &EntityKey, grounds: &Grounds, read: Option<&EntityState>) -> Added {
+        let rule = |addition: &Addition| AddingRule {
+            readers: self.readers(addition.users(), key, grounds),
+            fields: addition.state().to_vec(),
+        };
+        let rules = access.additions().iter().map(rule).collect();
+
+        let mut states = Vec::new();
+        let mut bytes = 0;
+        for additions in &self.wanted {
+            let Some(read) = read.filter(|_| bytes < ADDED_BYTES_MAX) else { break };
+            let state = access.state_for(*additions, &read.state, read.state_version);
+            bytes += state.len();
+            states.push((*additions, String::from_utf8_lossy(&state).into_owned()));
+        }
+        Added { shown: access.shown_fields().to_vec(), rules, states }
+    }
+}
 
 impl Service {
-    /// Reads the shown fields of an entity, and who among `only` may see them. A read in a view needs no user, and then has the whole
+    /// Reads the shown fields of an entity, and which watchers may see them. A read in a view needs no user, and then has the whole
     /// state.
     pub(super) fn follow(
         &self,
         entity: Address<'_>,
-        only: Option<Vec<&str>>,
+        watching: Watching,
         view: Option<ViewId>,
         user: Option<EndUser>,
         deadline: BootInstant,
@@ -40,8 +83,9 @@ impl Service {
         };
         self.metrics.reads.increment();
         let answering = Answering::new(&hosted, &key, &self.owners);
-        let only: Option<Vec<_>> = only.map(|only| only.into_iter().map(str::to_owned).collect());
         let cluster = self.cluster;
+        // Until then, a gateway may not know additions, and its watches show only what every reader sees.
+        let may_add = self.versions.committed.allows(ClusterVersion::FIELDS_BY_READER);
         self.spawn_until(deadline, async move {
             let reader = &answering.reader;
             let read = match held {
@@ -61,6 +105,8 @@ impl Service {
                 }
                 Ok(read) => read,
             };
+            let adding = judged.as_ref().filter(|(user, _)| may_add && user.access.adds_fields());
+            let added = adding.map(|(user, grounds)| watching.added(&user.access, &key, grounds, state.as_ref().ok()));
             let shown = state.map(|read| match &judged {
                 Some((user, _)) => user.access.shown_at(read.state_version).state(&read.state),
                 None => read.state,
@@ -70,20 +116,20 @@ impl Service {
                 Err(Error::NotFound | Error::Deleted) => Content::Nothing,
                 Err(_) => Content::Unreadable,
             };
-            let only: Option<Vec<_>> = only.as_ref().map(|only| only.iter().map(String::as_str).collect());
             let mut readers = judged.map_or_else(Readers::default, |(user, grounds)| {
-                user.access.readers().list_among(&key, grounds.own.as_deref(), &grounds.ancestors, only.as_deref())
+                watching.readers(user.access.readers(), &key, &grounds)
             });
             let (joint, incarnation) = (std::mem::take(&mut readers.joint), reader.shard.seen().incarnation);
             let history = (incarnation > 0).then(|| History::of(cluster, incarnation));
             let followed = Followed { version, content, readers };
-            let response = match (key.has_parent() || !joint.is_empty(), history) {
-                (true, history) => {
-                    let ancestry = key.has_parent().then(|| ancestors.digest(reader, key.kind()));
+            let ancestry = key.has_parent().then(|| ancestors.digest(reader, key.kind()));
+            let response = match (added.map(Box::new), history) {
+                (Some(added), _) => Response::FollowedByReader { history, followed, joint, ancestry, added },
+                _ if key.has_parent() || !joint.is_empty() => {
                     Response::FollowedWith { history, followed, joint, ancestry }
                 }
-                (false, Some(history)) => Response::FollowedIn(history, followed),
-                (false, None) => Response::Followed(followed),
+                (None, Some(history)) => Response::FollowedIn(history, followed),
+                (None, None) => Response::Followed(followed),
             };
             answering.send(reply, &response);
         });

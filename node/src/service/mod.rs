@@ -78,6 +78,7 @@ use crate::store;
 use backlog::Backlog;
 use callers::Rights;
 use commands::Time;
+use following::Watching;
 use listing::Content;
 use owners::Owners;
 use past::PastRead;
@@ -264,10 +265,15 @@ impl Service {
                 span.in_scope(|| self.read(at(shard, kind, id), consistency, rights.user, deadline, reply));
             }
             Request::Follow { shard, kind, id, only } => {
-                self.follow(at(shard, kind, id), only.map(|only| vec![only]), None, rights.user, deadline, reply);
+                let watching = Watching::new(only.map(|only| vec![only]), Vec::new());
+                self.follow(at(shard, kind, id), watching, None, rights.user, deadline, reply);
             }
             Request::Watched { shard, kind, id, watchers, view } => {
-                self.follow(at(shard, kind, id), Some(watchers), view, rights.user, deadline, reply);
+                let watching = Watching::new(Some(watchers), Vec::new());
+                self.follow(at(shard, kind, id), watching, view, rights.user, deadline, reply);
+            }
+            Request::WatchedByReader { shard, kind, id, watchers, view, wanted } => {
+                self.follow(at(shard, kind, id), Watching::new(watchers, wanted), view, rights.user, deadline, reply);
             }
             Request::Family { shard, kind, id, after, wait_millis } => {
                 self.poll_family(at(shard, kind, id), after, wait_of(wait_millis), deadline, reply);

@@ -50,7 +50,8 @@ impl Service {
             return refuse(reply, Code::InvalidRequest, "this query cannot be shared");
         };
         let admit = |viewer: &Viewer<'_>| {
-            let (access, claims) = (user.as_ref()?.access.clone(), Claims::from_json(viewer.claims).ok()?);
+            let access = user.as_ref().filter(|user| !differs_by_reader(&request, user))?.access.clone();
+            let claims = Claims::from_json(viewer.claims).ok()?;
             EndUser::new(access, viewer.principal, claims).for_selection(selection).ok()
         };
         let users: Vec<_> = viewers.iter().map(admit).collect();
@@ -218,6 +219,11 @@ impl Audience {
     }
 }
 
+/// True if two users who may both run this query can get different answers. Totals have only the fields that they name.
+pub(super) fn differs_by_reader(request: &Request, user: &EndUser) -> bool {
+    matches!(request, Request::Page { .. } | Request::PageWith { .. }) && user.access.adds_fields()
+}
+
 /// A schema that is no object has no field of times, so it needs no mark.
 fn marked_as_strict(schema: String) -> String {
     let Ok(serde_json::Value::Object(mut members)) = serde_json::from_str(&schema) else { return schema };
@@ -252,7 +258,7 @@ fn answer(reply: Reply, result: Result<Answer, Error>, viewers: Option<&Viewers>
     let code = match &error {
         Error::Invalid(_) => Code::InvalidRequest,
         Error::NoIndex(_) | Error::OpenArray(_) => Code::NoIndex,
-        Error::NoReader => Code::Forbidden,
+        Error::NoReader | Error::HiddenField(_) => Code::Forbidden,
         Error::Building { .. } | Error::Migrating { .. } | Error::Unmigrated(_) => Code::Building,
         Error::TooManyGroups
         | Error::TooManyBytes(_)

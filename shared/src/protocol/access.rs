@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub use berth_types::access::{FORBIDDEN, HIDDEN, Joint, Readers, User};
+pub use berth_types::access::{Additions, FORBIDDEN, HIDDEN, Joint, Readers, SHOWN_KEYWORD, User, is_shown};
 
 use crate::ids::Version;
 use crate::protocol::message::Request;
@@ -24,6 +24,8 @@ pub const WOULD_CREATE: &str = "the command would create the entity";
 /// before a decision that would be thrown away.
 pub const ASKS_FIRST: u8 = 0x80;
 const _: () = assert!(crate::caller::Roles::NAMES.len() < 8, "the last bit of the roles is ASKS_FIRST");
+/// The same bit in a query, whose answer is to go to all users. A node refuses it if some of them would see more.
+pub const FOR_ALL_USERS: u8 = 0x80;
 
 /// The caller of a [`Request::As`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +61,41 @@ pub enum Content<'a> {
     Unreadable,
 }
 
+/// What the rules of a kind add to a [`Followed`], whose content has only the fields that every reader sees.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Added {
+    /// The fields that every reader sees.
+    pub shown: Vec<String>,
+    /// In the order of the bits of [`Additions`].
+    pub rules: Vec<AddingRule>,
+    /// The state for the additions that the request has named, as JSON. Those after the first may be left out for lack of room.
+    pub states: Vec<(Additions, String)>,
+}
+
+/// A rule for reading that shows further fields or events, applied to one version of an entity.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AddingRule {
+    #[serde(with = "with_joint")]
+    pub readers: Readers,
+    pub fields: Vec<String>,
+}
+
+/// Encodes readers together with the part that their own encoding leaves out.
+mod with_joint {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    use super::Readers;
+
+    pub(super) fn serialize<S: Serializer>(readers: &Readers, serializer: S) -> Result<S::Ok, S::Error> {
+        (readers, &readers.joint).serialize(serializer)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Readers, D::Error> {
+        let (readers, joint) = <(Readers, _)>::deserialize(deserializer)?;
+        Ok(Readers { joint, ..readers })
+    }
+}
+
 impl Caller<'_> {
     /// Wraps an encoded request.
     pub fn wrap(self, request: &[u8]) -> Option<Bytes> {
@@ -88,6 +125,17 @@ mod tests {
         let sample = b"\x15\x07\x01\x02{}\x00\x01\x01\x01n\x01v\x01\x01p";
         assert_eq!(peer::encode(&followed).unwrap(), &sample[..]);
         assert_eq!(peer::decode::<Response<'_>>(sample).unwrap(), followed);
+    }
+
+    #[test]
+    fn additions_stay_the_same() {
+        let joint = vec![Joint { name: Some("n".into()), ..Joint::default() }];
+        let rule = AddingRule { readers: Readers { joint, ..Readers::default() }, fields: vec!["b".into()] };
+        let states = vec![([false, true].into_iter().collect(), "{}".into())];
+        let added = Added { shown: vec!["a".into()], rules: vec![rule], states };
+        let sample = b"\x01\x01a\x01\x00\x00\x00\x00\x01\x01\x01n\x00\x00\x00\x01\x01b\x01\x02\x02{}";
+        assert_eq!(peer::encode(&added).unwrap(), &sample[..]);
+        assert_eq!(peer::decode::<Added>(sample).unwrap(), added);
     }
 
     #[test]

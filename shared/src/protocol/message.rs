@@ -248,6 +248,16 @@ pub enum Request<'a> {
     Retired47,
     /// Answered with a bare [`status::Status`].
     Status(status::Parts),
+    /// Like [`Request::Watched`], and also asks for the state that readers with each of the `wanted` additions see. It is sent only
+    /// after a [`Response::FollowedByReader`]. Without `watchers`, all principals are listed.
+    WatchedByReader {
+        shard: ShardId,
+        kind: &'a str,
+        id: &'a str,
+        watchers: Option<Vec<&'a str>>,
+        view: Option<ViewId>,
+        wanted: Vec<access::Additions>,
+    },
     /// Answered with [`Response::Issuer`].
     Issuer(super::issuers::Claim),
 }
@@ -462,6 +472,14 @@ pub enum Response<'a> {
     Retired39,
     ActivityWithCalls(activity_view::Activity, activity_view::Calls),
     Retired41,
+    /// Sent in place of [`Response::FollowedWith`] and its shorter forms, for a kind whose rules add fields.
+    FollowedByReader {
+        history: Option<History>,
+        followed: access::Followed<'a>,
+        joint: Vec<access::Joint>,
+        ancestry: Option<u64>,
+        added: Box<access::Added>,
+    },
     Issuer(super::issuers::Verdict),
 }
 

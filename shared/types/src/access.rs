@@ -4,11 +4,19 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::caller::Claims;
+use crate::field_path::FieldPath;
 
 /// Type of the event that users get in place of one that its kind does not show. Its data is `{}`.
 pub const HIDDEN: &str = "berth-hidden";
 /// Reason of the stored rejection of a command that the rules do not allow. No kind can have this code.
 pub const FORBIDDEN: &str = "@forbidden";
+
+/// The keyword at the top of the schema that users get for queries, if rules add fields. It lists those that all readers see.
+pub const SHOWN_KEYWORD: &str = "x-berth-shown";
+
+/// The rules that show further fields or events to one user. A bit stands for one such rule of a kind, in their declared order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Additions(u64);
 
 /// A caller to whom a kind's rules apply.
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +58,29 @@ pub struct Joint {
 /// that caller. An anonymous caller has the empty name.
 pub fn name_of(principal: &str) -> &str {
     principal.split_once(':').map_or("", |(_, name)| name)
+}
+
+/// True if `field` is one of the `shown` fields, or lies inside one. Those have only names, which are joined by dots.
+pub fn is_shown(field: &FieldPath, shown: &[String]) -> bool {
+    shown.iter().any(|shown| field.is_within(&FieldPath::literal(shown)))
+}
+
+impl Additions {
+    pub const NONE: Self = Self(0);
+    /// Limit on a kind's rules with additions.
+    pub const RULES_MAX: usize = 64;
+
+    /// True if the rule at this place holds.
+    pub fn has(self, place: usize) -> bool {
+        place < Self::RULES_MAX && self.0 & (1 << place) != 0
+    }
+}
+
+/// Takes for each rule whether it holds.
+impl FromIterator<bool> for Additions {
+    fn from_iter<I: IntoIterator<Item = bool>>(holds: I) -> Self {
+        Self(holds.into_iter().zip(0..Self::RULES_MAX).map(|(holds, place)| u64::from(holds) << place).sum())
+    }
 }
 
 impl User<'_> {

@@ -104,6 +104,14 @@ kind({ ...valid, indexes: [{ on: ["owner"] }] });
 kind({ ...valid, shownState: ["owner"] });
 // @ts-expect-error: there is no such event
 kind({ ...valid, shownEvents: ["lost"] });
+kind({ ...valid, access: [allow.read({ in: "reader" }).shows({ state: ["note"], events: ["lent"] })] });
+kind({ ...valid, access: [allow.read("id").shows({ events: ["lent"] }), allow.read("anyone").shows({})] });
+// @ts-expect-error: there is no such field to add
+kind({ ...valid, access: [allow.read("id").shows({ state: ["owner"] })] });
+// @ts-expect-error: there is no such event to add
+kind({ ...valid, access: [allow.read("id").shows({ events: ["lost"] })] });
+// @ts-expect-error: only a rule for reading shows more
+allow.delete("id").shows({ state: ["note"] });
 // @ts-expect-error: there is no such option
 kind({ ...valid, index: [] });
 // @ts-expect-error: there is no such limit

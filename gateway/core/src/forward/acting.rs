@@ -6,7 +6,7 @@ use std::time::Duration;
 use berth_shared::auth::{Principal, Role, Target};
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::protocol::access::{ASKS_FIRST, Caller, WOULD_CREATE};
+use berth_shared::protocol::access::{ASKS_FIRST, Caller, FOR_ALL_USERS, WOULD_CREATE};
 use berth_shared::protocol::message::{Refusal, Request};
 use berth_shared::protocol::{peer, shedding};
 use bytes::Bytes;
@@ -40,6 +40,10 @@ pub(super) fn would_create(refusal: &Refusal<'_>) -> bool {
 impl<'a> Acting<'a> {
     /// For what all users of a kind may know, or what the gateway checks for each of them.
     pub(crate) const ANY_USER: Self = Self::Checked(Caller { principal: "", roles: 0, claims: "", no_creation: false });
+
+    /// For a query whose answer goes to all users of a kind.
+    pub(crate) const ALL_USERS: Self =
+        Self::Checked(Caller { principal: "", roles: FOR_ALL_USERS, claims: "", no_creation: false });
 
     /// For a read of one entity.
     pub(crate) fn reading(principal: &'a Principal, key: &EntityKey) -> Self {

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::problem::Code;
+use berth_shared::protocol::access::{SHOWN_KEYWORD, is_shown};
 use berth_shared::protocol::message::{Request, Response};
 use berth_shared::protocol::peer;
-use berth_shared::protocol::query::{self, Bounds, Definition, FieldError, Layout, TypedField};
+use berth_shared::protocol::query::{self, Bounds, Definition, FieldError, FieldPath, Layout, TypedField};
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::BootInstant;
 use futures_util::StreamExt;
@@ -96,6 +97,17 @@ impl Catalog {
         Bounds::new(self.schemas.iter().all(|schema| schema[query::STRICT_KEYWORD] == true))
     }
 
+    /// True for the catalog of end users, if the kind's rules add fields.
+    pub(crate) fn differs_by_reader(&self) -> bool {
+        self.schemas.iter().any(|schema| schema.get(SHOWN_KEYWORD).is_some())
+    }
+
+    /// False if the kind's rules add fields, and this is none of those that every reader sees.
+    pub(crate) fn shows_to_all(&self, field: &FieldPath) -> bool {
+        let mut lists = self.schemas.iter().filter_map(|schema| schema.get(SHOWN_KEYWORD));
+        lists.all(|list| serde_json::from_value::<Vec<String>>(list.clone()).is_ok_and(|shown| is_shown(field, &shown)))
+    }
+
     /// True if the field, in the spelling of indexes, leads into an array in any of the schemas.
     pub(crate) fn is_array(&self, field: &str) -> bool {
         field.contains("[]") && self.field(field).is_ok_and(|field| field.path.is_array())
@@ -127,6 +139,12 @@ impl<N: Nodes> Forward<N> {
         }
         *requested = now;
         None
+    }
+
+    /// True if the last catalog of the kind for end users [differs by reader](Catalog::differs_by_reader). Nodes check that again.
+    pub(crate) fn differs_by_reader(&self, kind: &str) -> bool {
+        let key = Subject { name: kind, is_for_users: true }.key();
+        self.catalogs.0.lock().get(&key).is_some_and(|(catalog, _)| catalog.differs_by_reader())
     }
 
     /// Drops a catalog that a node has contradicted.

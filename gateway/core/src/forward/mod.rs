@@ -39,7 +39,7 @@ pub(crate) use acting::{Acting, Creation};
 pub(crate) use attempts::Unsettled;
 use attempts::{call_result, note_retry, pause};
 pub(crate) use command::{Action, Command};
-pub(crate) use reads::Page;
+pub(crate) use reads::{Page, Watched};
 use target::Target;
 
 /// Minimum time left for an attempt. With less, the outcome could only be unknown.

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use berth_shared::ids::Version;
+use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
+use berth_shared::protocol::access::Additions;
 use berth_shared::protocol::message::{Consistency, Moment, Request, Response};
 use berth_shared::protocol::peer;
 use berth_shared::protocol::views::{Bookmark, ViewId};
@@ -30,6 +31,33 @@ pub(crate) struct Page {
     pub(crate) is_live: bool,
     /// True for the events as their kind writes them today, false for their stored form.
     pub(crate) upcasts: bool,
+}
+
+/// Those for whom a watched entity is read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Watched<'a> {
+    /// If it is set, the node lists no other principal among the readers.
+    pub(crate) watchers: Option<&'a [&'a str]>,
+    /// The additions whose states are wanted. Only a node's answer tells of any, so all nodes know them.
+    pub(crate) wanted: &'a [Additions],
+    pub(crate) view: Option<ViewId>,
+}
+
+impl<'a> Watched<'a> {
+    fn request(self, shard: ShardId, key: &'a EntityKey) -> Request<'a> {
+        let Self { watchers, wanted, view } = self;
+        let kind = key.kind();
+        let id = key.id();
+        match (watchers, wanted, view) {
+            (None, [], None) => Request::Follow { shard, kind, id, only: None },
+            (Some(&[only]), [], None) => Request::Follow { shard, kind, id, only: Some(only) },
+            (Some(watchers), [], _) => Request::Watched { shard, kind, id, watchers: watchers.to_vec(), view },
+            _ => {
+                let watchers = watchers.map(<[_]>::to_vec);
+                Request::WatchedByReader { shard, kind, id, watchers, view, wanted: wanted.to_vec() }
+            }
+        }
+    }
 }
 
 impl<N: Nodes> Forward<N> {
@@ -111,25 +139,16 @@ impl<N: Nodes> Forward<N> {
         self.attempt(Operation::Read, acting, self.target(key, consistency), time, encode, fits).await
     }
 
-    /// Reads an entity for the watches of end users. Returns a form of [`Response::Followed`], or [`Response::Refused`].
-    pub(crate) async fn follow(&self, key: &EntityKey, only: Option<&str>, time: Duration) -> Result<Reply, Code> {
-        let encode = |shard, _| peer::encode(&Request::Follow { shard, kind: key.kind(), id: key.id(), only }).ok();
-        let time = Time::until(self.now() + time).with(Load::of_read(Sort::Watches));
-        self.attempt(Operation::Read, Acting::ANY_USER, Target::Owner(key), time, encode, is_followed).await
-    }
-
-    /// Like [`Self::follow`], and lists no principal but `watchers`.
+    /// Reads an entity for watches. Returns a form of [`Response::Followed`], or [`Response::Refused`].
     pub(crate) async fn watched(
         &self,
         acting: Acting<'_>,
         key: &EntityKey,
-        (watchers, view): (&[&str], Option<ViewId>),
+        watched: Watched<'_>,
         time: Duration,
     ) -> Result<Reply, Code> {
-        let (kind, id) = (key.kind(), key.id());
         let time = Time::until(self.now() + time).with(Load::of_read(Sort::Watches));
-        let encode =
-            |shard, _| peer::encode(&Request::Watched { shard, kind, id, watchers: watchers.to_vec(), view }).ok();
+        let encode = |shard, _| peer::encode(&watched.request(shard, key)).ok();
         self.attempt(Operation::Read, acting, Target::Owner(key), time, encode, is_followed).await
     }
 
@@ -181,5 +200,11 @@ impl<N: Nodes> Forward<N> {
 }
 
 fn is_followed(response: &Response<'_>) -> bool {
-    matches!(response, Response::Followed(_) | Response::FollowedIn(..) | Response::FollowedWith { .. })
+    matches!(
+        response,
+        Response::Followed(_)
+            | Response::FollowedIn(..)
+            | Response::FollowedWith { .. }
+            | Response::FollowedByReader { .. }
+    )
 }

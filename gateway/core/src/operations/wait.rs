@@ -8,6 +8,7 @@ use berth_shared::auth::Principal;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{Consistency, Response};
+use berth_shared::protocol::query::FieldPath;
 use berth_shared::protocol::tags::Tag;
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::BootInstant;
@@ -26,7 +27,7 @@ use super::session::Session;
 use super::streams::StreamPermit;
 use super::watch::{Snapshot, WatchTarget, Watches};
 use super::{State, StateRequest};
-use crate::forward::catalog::{Asked, Subject};
+use crate::forward::catalog::{Asked, Catalog, Subject};
 use crate::forward::{Acting, Forward};
 use crate::nodes::Nodes;
 use crate::traffic;
@@ -42,6 +43,8 @@ pub(crate) struct Wait<'a> {
     key: &'a EntityKey,
     principal: &'a Principal,
     until: Until,
+    /// The fields of the conditions that only some readers see. Only a watch tells whether the caller is one of those.
+    restricted: Vec<FieldPath>,
     /// Advice about the conditions, for the answer.
     pub(crate) warnings: Vec<String>,
     permit: StreamPermit,
@@ -58,6 +61,13 @@ struct Seen {
     is_met: bool,
     /// Set if the entity was deleted, or cannot be read.
     refusal: Option<Problem>,
+}
+
+impl Wait<'_> {
+    /// True if a state that is not from a watch ends the wait. A field that is hidden from the caller would count as null.
+    fn is_met_at_once(&self, state: Option<&Bytes>) -> bool {
+        self.restricted.is_empty() && state.is_some_and(|state| self.until.is_met(state))
+    }
 }
 
 impl Seen {
@@ -114,21 +124,26 @@ impl<N: Nodes> StateWaits<N> {
         let (deadline, ends) = (now + time, now + time.saturating_sub(self.forward.time(MARGIN).min(time / 4)));
 
         // The cached schema may be out of date, so only a fresh one can refuse.
-        let (until, warnings) = match self.forward.cached_catalog(kind).map(|catalog| written.typed(&catalog)) {
-            Some(Ok(typed)) => typed,
+        let typed = |catalog: &Catalog| {
+            let (until, warnings) = written.typed(catalog)?;
+            let restricted: Vec<_> = until.fields().filter(|field| !catalog.shows_to_all(field)).cloned().collect();
+            Ok::<_, Problem>((until, restricted, warnings))
+        };
+        let (until, restricted, warnings) = match self.forward.cached_catalog(kind).map(|catalog| typed(&catalog)) {
+            Some(Ok(checked)) => checked,
             cached => {
                 let asked = if cached.is_some() { Asked::All } else { Asked::Owners };
                 let catalog = self.forward.fetch_catalog(kind, asked, deadline).await;
-                written.typed(&*catalog.map_err(|failure| Problem::from(failure).told_to(principal))?)?
+                typed(&*catalog.map_err(|failure| Problem::from(failure).told_to(principal))?)?
             }
         };
-        Ok(Wait { key, principal, until, warnings, permit, ends, deadline })
+        Ok(Wait { key, principal, until, restricted, warnings, permit, ends, deadline })
     }
 
     /// Waits after a command that has asked for its state, and puts the latest version and state into its result. Returns whether
     /// they meet the conditions. It cannot fail, because the command was applied.
     pub(crate) async fn after_command(&self, wait: Wait<'_>, executed: &mut Executed) -> bool {
-        if executed.state.as_ref().is_some_and(|state| wait.until.is_met(state)) {
+        if wait.is_met_at_once(executed.state.as_ref()) {
             return true;
         }
 
@@ -148,7 +163,7 @@ impl<N: Nodes> StateWaits<N> {
         let permits = self.entrance.admit_read(wait.key)?;
         let time = wait.deadline.since(self.forward.now());
         let mut state = match self.reads.read(StateRequest { if_none_match: None, time, ..request }).await {
-            Ok(state) if state.json.as_ref().is_some_and(|json| wait.until.is_met(json)) => return Ok((state, true)),
+            Ok(state) if wait.is_met_at_once(state.json.as_ref()) => return Ok((state, true)),
             Ok(state) => state,
             Err(problem) if problem.code() == ProblemCode::Shared(Code::NotFound) => {
                 let content = problem.into_content();
@@ -188,8 +203,8 @@ impl<N: Nodes> StateWaits<N> {
             .then(|| self.tracing.request("wait until", Role::Internal, None, &*self.forward.seams.random));
 
         let following = async {
-            let mut changes =
-                self.watches.watch(vec![WatchTarget { key: wait.key.clone(), version: None }], wait.principal)?;
+            let target = WatchTarget { key: wait.key.clone(), version: None };
+            let mut changes = self.watches.watch_fields(vec![target], wait.principal, &wait.restricted)?;
             while let Some((_, snapshot)) = changes.next().await {
                 match snapshot {
                     Snapshot::State(tag, state) => {

@@ -93,6 +93,12 @@ impl Audience {
         is_included
     }
 
+    /// True if a rule names `user` in some state of the entity and its ancestors.
+    pub(super) fn may_include_reader(&self, user: User<'_>, key: &EntityKey) -> bool {
+        let entity = Standing { key, life: Life::Exists };
+        self.rules.iter().any(|rule| rule.holds(user, entity, |_| Ok::<_, Infallible>(true)) == Ok(true))
+    }
+
     /// True if a rule names `user` for every entity of the kind.
     pub fn covers_kind(&self, user: User<'_>) -> bool {
         self.covers(user, &Range::default())

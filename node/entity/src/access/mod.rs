@@ -1,11 +1,13 @@
 //! A kind's access rules and shown fields, checked against its schemas and prepared for use. They work on JSON and run none of
 //! the kind's code.
 
+mod additions;
 mod audience;
 mod cache;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub(crate) mod members;
+mod parts;
 mod query;
 mod rule;
 mod schema;
@@ -19,12 +21,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use berth_types::access::HIDDEN;
-use berth_types::event::{EventBody, SUMMARY};
+use berth_types::access::{Additions, HIDDEN, SHOWN_KEYWORD};
 use berth_types::field_path::FieldPath;
 use berth_types::index;
 use berth_types::schema::{Forms, Schema};
 
+pub use additions::Addition;
+pub(crate) use additions::Earlier;
 pub use audience::{Audience, Range, Standing};
 pub use query::members_digest;
 pub(crate) use rule::ancestor_field;
@@ -33,6 +36,7 @@ pub(crate) use shown::Names;
 pub use shown::Shown;
 
 use super::allow::{Action, Allow};
+use additions::AddingRules;
 use rule::{Condition, Membership, Rule};
 use shape::Shape;
 
@@ -59,8 +63,10 @@ pub struct Access {
     readers: Audience,
     deleters: Audience,
     signallers: Audience,
+    /// The fields and events that every reader sees.
     names: Names,
     shown: Shown,
+    adding: AddingRules,
     shows_past: bool,
     /// Set for a script kind, whose stored states and events keep the state version of the code that wrote them.
     state_version: Option<u32>,
@@ -106,8 +112,12 @@ pub enum Error {
     Field { place: &'static str, name: String, known: String },
     #[error("its ACCESS has In(\"{0}\"), but that field is not a text, an array of texts or a map")]
     Members(String),
-    #[error("its SHOWN_EVENTS names '{name}', which is no event type; write one of these: {known}")]
-    Event { name: String, known: String },
+    #[error("its {place} names '{name}', which is no event type; write one of these: {known}")]
+    Event { place: &'static str, name: String, known: String },
+    #[error("its ACCESS has a rule that shows fields or events, but is no Allow::read; only those can show more")]
+    NoRead,
+    #[error("its ACCESS has more than {} rules that show fields or events; remove some", Additions::RULES_MAX)]
+    TooManyAdditions,
     #[error("its {place} shows '{name}', which has a recursive type; show a type that does not contain itself")]
     Recursive { place: &'static str, name: String },
 }
@@ -125,22 +135,23 @@ impl Access {
         description: &'a Value,
         state_of: &dyn Fn(&str) -> Option<&'a Value>,
     ) -> Result<Option<Self>, Error> {
-        let Declared { rules, shown_state, shown_events, shown_past } = declared;
+        let Declared { rules: allowed, shown_state, shown_events, shown_past } = declared;
         let kind = description["kind"].as_str().unwrap_or_default();
         let state = &description["state"];
         let resolve = |ancestor: Option<&str>, spelling: &str| match ancestor.map_or(Some(state), state_of) {
             Some(state) => members_path(state, spelling),
             None => FieldPath::parse(spelling).ending_in_elements(false),
         };
-        let rules: Vec<_> = rules.iter().map(|allow| (allow.action, Rule::new(kind, allow.who, &resolve))).collect();
+        let rules: Vec<_> = allowed.iter().map(|allow| (allow.action, Rule::new(kind, allow.who, &resolve))).collect();
         rules.iter().try_for_each(|(action, rule)| check_rule(*action, rule, description))?;
-        let names = Names {
-            state: shown_state.iter().map(|spelling| shown_path(state, spelling)).collect(),
-            events: shown_events.iter().map(|name| (*name).to_owned()).collect(),
-        };
-        let shown_paths: Vec<&str> = names.state.iter().map(String::as_str).collect();
-        shown_paths.iter().try_for_each(|path| field_shape("SHOWN_STATE", path, state).map(drop))?;
+        let names = checked_names(("SHOWN_STATE", shown_state), ("SHOWN_EVENTS", shown_events), description)?;
         let shown = Shown::new(&names, description)?;
+        let adding = allowed.iter().zip(&rules).filter(|(allow, _)| allow.has_additions());
+        let additions: Vec<_> =
+            adding.map(|(allow, (_, rule))| addition(allow, rule, description)).collect::<Result<_, _>>()?;
+        if additions.len() > Additions::RULES_MAX {
+            return Err(Error::TooManyAdditions);
+        }
         if rules.is_empty() {
             return Ok(None);
         }
@@ -153,11 +164,10 @@ impl Access {
         let (readers, deleters) =
             (of(&|action| action == Action::Read, false), of(&|action| action == Action::Delete, false));
 
-        let named: Vec<String> = readers.named_fields().map(schema::names_of).collect();
-        let queried: Vec<&str> = names.state.iter().chain(&named).map(String::as_str).collect();
+        let described = described(description, &names, &additions, |name| runners.contains_key(name));
         Ok(Some(Self {
-            query_schema: schema::select(state, &queried).to_string(),
-            description: described(description, &names, |name| runners.contains_key(name)).to_string().into(),
+            query_schema: query_schema(state, &names, &additions, &readers).to_string(),
+            description: described.to_string().into(),
             own_fields: readers.member_fields().flat_map(|path| indexable(state, path)).collect(),
             runners,
             readers,
@@ -165,6 +175,7 @@ impl Access {
             signallers: of(&|action| action == Action::Signal, false),
             names,
             shown,
+            adding: AddingRules::new(additions, description),
             shows_past: shown_past,
             ..Self::default()
         }))
@@ -172,14 +183,15 @@ impl Access {
 
     /// Makes these the rules of a script kind. Of an earlier state version, users see only what `earlier` shows too.
     pub(crate) fn of_version(
-        self,
+        mut self,
         state_version: u32,
-        earlier: &BTreeMap<u32, Names>,
+        earlier: Earlier,
         description: &Value,
     ) -> Result<Self, Error> {
         let shown = |(version, names): (&u32, _)| Ok((*version, Shown::new(&self.names.common(names), description)?));
-        let earlier = earlier.iter().map(shown).collect::<Result<_, Error>>()?;
-        Ok(Self { state_version: Some(state_version), earlier, ..self })
+        self.earlier = earlier.shown.iter().map(shown).collect::<Result<_, Error>>()?;
+        self.adding.earlier = earlier;
+        Ok(Self { state_version: Some(state_version), ..self })
     }
 
     /// The kind and the path of each field of an ancestor that any rule names.
@@ -230,13 +242,19 @@ impl Access {
     }
 
     /// The kind's description with only the commands, fields and events that the declarations name, and the event [`HIDDEN`].
+    /// The fields that rules add are optional in it.
     pub fn description(&self) -> &Bytes {
         &self.description
     }
 
-    /// The JSON Schema of the fields that users may name in queries.
+    /// The JSON Schema of the fields that some users may name in queries. See also [`SHOWN_KEYWORD`].
     pub fn query_schema(&self) -> &str {
         &self.query_schema
+    }
+
+    /// The fields that every reader sees, each as names that are joined by dots.
+    pub fn shown_fields(&self) -> &[String] {
+        &self.names.state
     }
 
     /// The state version of a script kind. `None` for a kind in Rust.
@@ -244,7 +262,7 @@ impl Access {
         self.state_version
     }
 
-    /// The parts that users see of a state or an event with this [state version](crate::erased::State::script_version). That is nothing
+    /// The parts that every reader sees of a state or an event with this [state version](crate::erased::State::script_version). That is nothing
     /// if the version is unknown. It does not matter for a kind in Rust, whose present code computes all states.
     pub fn shown_at(&self, state_version: Option<u32>) -> &Shown {
         match (self.state_version, state_version) {
@@ -255,23 +273,6 @@ impl Access {
             }
             (Some(_), _) => &self.nothing,
         }
-    }
-
-    /// The shown fields of a state that this release has written. A stored one needs [`Self::shown_at`].
-    pub fn shown_state(&self, state: &[u8]) -> Bytes {
-        self.shown.state(state)
-    }
-
-    /// Like [`Self::shown_state`], for an event.
-    pub fn shown_event(&self, event: EventBody) -> EventBody {
-        self.shown_event_at(event, self.state_version)
-    }
-
-    /// The shown part of a stored event with this state version. A summary is a past state.
-    pub fn shown_event_at(&self, event: EventBody, state_version: Option<u32>) -> EventBody {
-        let is_hidden = !self.shows_past && event.event_type == SUMMARY;
-        let shown = if is_hidden { &self.nothing } else { self.shown_at(state_version) };
-        shown.event(event)
     }
 
     /// True if readers may see other states than the present one.
@@ -312,6 +313,30 @@ fn check_rule(action: Action, rule: &Rule, description: &Value) -> Result<(), Er
     Ok(())
 }
 
+/// Each list comes with the name of the declaration that has it.
+fn checked_names(
+    (place_of_fields, fields): (&'static str, &[&str]),
+    (place_of_events, events): (&'static str, &[&str]),
+    description: &Value,
+) -> Result<Names, Error> {
+    let state = &description["state"];
+    let names = Names {
+        state: fields.iter().map(|spelling| shown_path(state, spelling)).collect(),
+        events: events.iter().map(|name| (*name).to_owned()).collect(),
+    };
+    names.state.iter().try_for_each(|path| field_shape(place_of_fields, path, state).map(drop))?;
+    events.iter().try_for_each(|name| event_shape(place_of_events, name, description).map(drop))?;
+    Ok(names)
+}
+
+fn addition(allow: &Allow, rule: &Rule, description: &Value) -> Result<Addition, Error> {
+    if allow.action != Action::Read {
+        return Err(Error::NoRead);
+    }
+    let names = checked_names(("ACCESS", allow.state), ("ACCESS", allow.events), description)?;
+    Ok(Addition { who: allow.who, users: Audience::new(std::iter::once(rule.clone()), false), names })
+}
+
 fn check_members(membership: Membership, state: &Value) -> Result<(), Error> {
     if can_hold_members(state, membership.path)? { Ok(()) } else { Err(Error::Members(membership.field())) }
 }
@@ -336,8 +361,20 @@ fn indexable(state: &Value, path: &FieldPath) -> impl Iterator<Item = String> {
     all.into_iter().filter(move |field| index::check_field(field).is_ok() && is_canonical(field))
 }
 
+/// See [`Access::query_schema`].
+fn query_schema(state: &Value, shown: &Names, additions: &[Addition], readers: &Audience) -> Value {
+    let added: Vec<&String> = additions.iter().flat_map(Addition::state).collect();
+    let named: Vec<String> = readers.named_fields().map(schema::names_of).collect();
+    let queried = shown.state.iter().chain(added.iter().copied()).chain(&named);
+    let mut selected = schema::select(state, &queried.map(String::as_str).collect::<Vec<_>>());
+    if let Some(keywords) = selected.as_object_mut().filter(|_| !added.is_empty()) {
+        keywords.insert(SHOWN_KEYWORD.to_owned(), json!(shown.state));
+    }
+    selected
+}
+
 /// See [`Access::description`].
-fn described(description: &Value, shown: &Names, may_run: impl Fn(&str) -> bool) -> Value {
+fn described(description: &Value, shown: &Names, additions: &[Addition], may_run: impl Fn(&str) -> bool) -> Value {
     let mut described = description.clone();
     if let Some(commands) = described["commands"].as_object_mut() {
         commands.retain(|name, _| may_run(name));
@@ -346,11 +383,12 @@ fn described(description: &Value, shown: &Names, may_run: impl Fn(&str) -> bool)
         erasing.retain(|name| name.as_str().is_some_and(&may_run));
     }
     let event = |name: &String| (name.clone(), Schema::new(&description["events"][name]).inlined().into_owned());
-    described["events"] = shown.events.iter().map(event).collect();
+    described["events"] = shown.events.iter().chain(additions.iter().flat_map(Addition::events)).map(event).collect();
     // Even if all types are shown, a history may have one that this release does not know.
     described["events"][HIDDEN] = json!({ "description": "An event that this caller may not see.", "type": "object", "additionalProperties": false });
-    let paths: Vec<&str> = shown.state.iter().map(String::as_str).collect();
-    described["state"] = schema::select(&description["state"], &paths);
+    let widened: Vec<Names> = additions.iter().map(|addition| shown.with([&addition.names])).collect();
+    let groups: Vec<&[String]> = std::iter::once(shown).chain(&widened).map(|names| &names.state[..]).collect();
+    described["state"] = schema::select_for_all(&description["state"], &groups);
     described
 }
 
@@ -363,10 +401,12 @@ fn field_shape(place: &'static str, field: &str, state: &Value) -> Result<Shape,
     Shape::of(&schema::select(state, &[field])).ok_or(Error::Recursive { place, name })
 }
 
-fn event_shape(event_type: &str, description: &Value) -> Result<Shape, Error> {
+fn event_shape(place: &'static str, event_type: &str, description: &Value) -> Result<Shape, Error> {
     let (name, events) = (event_type.to_owned(), &description["events"]);
-    let Some(schema) = events.get(event_type) else { return Err(Error::Event { name, known: names_in(events) }) };
-    Shape::of(&Schema::new(schema).inlined()).ok_or(Error::Recursive { place: "SHOWN_EVENTS", name })
+    let Some(schema) = events.get(event_type) else {
+        return Err(Error::Event { place, name, known: names_in(events) });
+    };
+    Shape::of(&Schema::new(schema).inlined()).ok_or(Error::Recursive { place, name })
 }
 
 fn names_in(object: &Value) -> String {

@@ -2,7 +2,7 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use berth_types::access::User;
+use berth_types::access::{Additions, User, is_shown};
 use berth_types::field_path::FieldPath;
 use berth_types::index::{self, Definition, PARENT, TENANT};
 use berth_types::key;
@@ -13,9 +13,8 @@ use super::{Access, Range, members};
 impl Access {
     /// True if [`Self::check_query`] can allow this index to some user.
     pub fn offers(&self, index: &Definition) -> bool {
-        index
-            .fields()
-            .all(|field| self.shows(field) || self.readers.named_fields().any(|path| has_values_of(field, path)))
+        let is_of_rule = |field: &str| self.readers.named_fields().any(|path| has_values_of(field, path));
+        index.fields().all(|field| self.shows(field) || self.adds(field) || is_of_rule(field))
     }
 
     /// Checks that a query reads only rows that `user` may see. Filtering its results would not be enough, because cursors hold
@@ -47,8 +46,17 @@ impl Access {
             let fixed: Vec<_> = range.fixed.iter().copied().filter(|(fixed, _)| *fixed == field).collect();
             own.map(Condition::In).any(|condition| holds(condition, &Range { fixed: &fixed, ancestors: &[] }))
         };
-        match index.fields().find(|field| !self.shows(field) && !proves(field)) {
+        let additions: Additions =
+            self.additions().iter().map(|addition| addition.users.rules().iter().any(|rule| covers(&rule))).collect();
+        let is_added = |field: &str| {
+            self.adding.among(additions).any(|addition| is_shown(&FieldPath::parse(field), addition.state()))
+        };
+        match index.fields().find(|field| !self.shows(field) && !is_added(field) && !proves(field)) {
             None => Ok(()),
+            Some(field) if self.adds(field) => Err(format!(
+                "no access rule shows the field {field} of all these entities to this caller; leave it out, or add \
+                 conditions that prove such a rule"
+            )),
             Some(field)
                 if !user.is_anonymous() && self.readers.member_fields().any(|path| has_values_of(field, path)) =>
             {
@@ -86,10 +94,14 @@ impl Access {
         format!("this caller may not read all entities of the kind; {way}")
     }
 
-    /// True if the field of an index is a shown field, or lies below one.
+    /// True if every reader sees the field of an index.
     pub fn shows(&self, field: &str) -> bool {
-        let path = FieldPath::parse(field);
-        index::is_built_in(field) || self.names.state.iter().any(|shown| path.is_within(&FieldPath::literal(shown)))
+        index::is_built_in(field) || is_shown(&FieldPath::parse(field), &self.names.state)
+    }
+
+    /// True if some rule adds it.
+    fn adds(&self, field: &str) -> bool {
+        self.additions().iter().any(|addition| is_shown(&FieldPath::parse(field), addition.state()))
     }
 }
 

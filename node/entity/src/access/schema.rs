@@ -42,6 +42,48 @@ pub(super) fn select(state: &Value, paths: &[&str]) -> Value {
     Reducer::default().run(state, paths).unwrap_or_else(|| json!({ "type": "object", "properties": {} }))
 }
 
+/// The schema of the states that several groups of readers get, each with the fields at its own paths. A field is required only
+/// if every group that gets its object has it.
+pub(super) fn select_for_all(state: &Value, groups: &[&[String]]) -> Value {
+    let all: Vec<&str> = groups.iter().copied().flatten().map(String::as_str).collect();
+    let mut selected = select(state, &all);
+    let names: Vec<Vec<Vec<&str>>> =
+        groups.iter().map(|paths| paths.iter().map(|path| path.split('.').collect()).collect()).collect();
+    let groups: Vec<Vec<Rest<'_>>> = names.iter().map(|paths| paths.iter().map(Vec::as_slice).collect()).collect();
+    relax(&mut selected, &groups);
+    selected
+}
+
+/// Makes the fields optional that some group lacks. Each group has the paths that remain of its own at this place.
+fn relax(schema: &mut Value, groups: &[Vec<Rest<'_>>]) {
+    let partial: Vec<&Vec<Rest<'_>>> =
+        groups.iter().filter(|paths| !paths.iter().any(|path| path.is_empty())).collect();
+    let Some(keywords) = schema.as_object_mut().filter(|_| !partial.is_empty()) else { return };
+    // Without a name, this is for all entries of a map.
+    let below = |name: Option<&str>| -> Vec<Vec<Rest<'_>>> {
+        let rests = partial.iter().map(|paths| {
+            let leading = paths.iter().filter(|path| name.is_none_or(|name| path[0] == name));
+            leading.map(|path| &path[1..]).collect::<Vec<_>>()
+        });
+        rests.filter(|paths| !paths.is_empty()).collect()
+    };
+
+    for (keyword, value) in keywords {
+        match (keyword.as_str(), value) {
+            ("required", Value::Array(names)) => names.retain(|name| below(name.as_str()).len() == partial.len()),
+            ("properties", Value::Object(properties)) => {
+                properties.iter_mut().for_each(|(name, property)| relax(property, &below(Some(name))));
+            }
+            ("anyOf" | "oneOf" | "allOf" | "prefixItems", Value::Array(forms)) => {
+                forms.iter_mut().for_each(|form| relax(form, groups));
+            }
+            ("items", items) => relax(items, groups),
+            ("additionalProperties", entries) => relax(entries, &below(None)),
+            _ => {}
+        }
+    }
+}
+
 /// The schemas of the values of a map.
 pub(super) fn entries(schema: Schema<'_>) -> impl Iterator<Item = Schema<'_>> {
     schema.entries().filter(|entry| *entry.json() != false)

@@ -35,6 +35,16 @@ impl Names {
         self.state.is_empty() && self.events.is_empty()
     }
 
+    /// These names together with the `added` ones.
+    pub(super) fn with<'a>(&self, added: impl IntoIterator<Item = &'a Self>) -> Self {
+        let mut all = self.clone();
+        for names in added {
+            all.state.extend_from_slice(&names.state);
+            all.events.extend_from_slice(&names.events);
+        }
+        all
+    }
+
     /// The names that both show. Of a field and a part of it, that is the part.
     pub(super) fn common(&self, other: &Self) -> Self {
         let is_within = |path: &str, field: &str| FieldPath::literal(path).is_within(&FieldPath::literal(field));
@@ -52,7 +62,8 @@ impl Shown {
     /// The caller has checked that each field has a shape.
     pub(super) fn new(names: &Names, description: &Value) -> Result<Self, Error> {
         let fields: Vec<&str> = names.state.iter().map(String::as_str).collect();
-        let events = names.events.iter().map(|name| Ok((Bytes::from(name.clone()), event_shape(name, description)?)));
+        let event = |name: &String| Ok((Bytes::from(name.clone()), event_shape("SHOWN_EVENTS", name, description)?));
+        let events = names.events.iter().map(event);
         Ok(Self {
             state: Shape::of(&schema::select(&description["state"], &fields)).unwrap_or_default(),
             events: events.collect::<Result<_, Error>>()?,

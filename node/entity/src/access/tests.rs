@@ -1,6 +1,6 @@
 //! Declarations are checked, only shown parts are copied, and a scenario applies the rules as a node does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
 use proptest::prelude::*;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use berth_types::access::User;
-use berth_types::event::SUMMARY;
+use berth_types::event::{EventBody, SUMMARY};
 
 use super::*;
 use crate::Who::{Anyone, Claim, Id, In, New};
@@ -77,6 +77,7 @@ impl Entity for Room {
         Allow::run(&["open"], New),
         Allow::run(&["invite"], In("members")),
         Allow::read(In("members")),
+        Allow::read(Claim("roles", "auditor")).shows_state(&["owner"]).shows_events(&["opened"]),
         Allow::delete(In("owner")),
         Allow::delete(Claim("roles", "moderator")),
     ];
@@ -125,7 +126,7 @@ fn showing(fields: &[&str]) -> Access {
 }
 
 fn shown(fields: &[&str], state: &Value) -> Value {
-    serde_json::from_slice(&showing(fields).shown_state(state.to_string().as_bytes())).unwrap()
+    serde_json::from_slice(&showing(fields).shown_at(None).state(state.to_string().as_bytes())).unwrap()
 }
 
 #[test]
@@ -178,7 +179,7 @@ fn only_described_parts_are_copied() {
     );
     assert_eq!(shown(&["phase"], &json!({ "phase": "open" })), json!({ "phase": "open" }));
     let large = format!(r#"{{"count":{}}}"#, u128::MAX);
-    assert_eq!(showing(&["count"]).shown_state(large.as_bytes()), large);
+    assert_eq!(showing(&["count"]).shown_at(None).state(large.as_bytes()), large);
     let description = String::from_utf8_lossy(showing(&["best.row"]).description()).into_owned();
     assert!(
         description.contains("row") && !["pin", "code", "tree"].iter().any(|name| description.contains(name)),
@@ -198,8 +199,8 @@ fn outcome(schema: &Value, field: &'static str, state: &Value) -> (Option<Value>
         .flatten()
     };
     let (state, key, shown) = (state.to_string(), crate::EntityKey::new("a", "x").unwrap(), [field]);
-    let seen =
-        declare(Anyone, &shown).map(|access| serde_json::from_slice(&access.shown_state(state.as_bytes())).unwrap());
+    let seen = declare(Anyone, &shown)
+        .map(|access| serde_json::from_slice(&access.shown_at(None).state(state.as_bytes())).unwrap());
     let readers = declare(In(field), &[]).map(|access| access.readers().list(&key, Some(state.as_bytes()), &[], None));
     (seen, readers.map(|readers| readers.principals))
 }
@@ -254,7 +255,8 @@ fn rules_lead_through_arrays() {
 #[test]
 fn summaries_are_filtered_like_states() {
     let seen = |event_type: &'static str, data: &'static str| {
-        let event = showing(&["members"]).shown_event(EventBody { event_type: event_type.into(), data: data.into() });
+        let event =
+            showing(&["members"]).shown_at(None).event(EventBody { event_type: event_type.into(), data: data.into() });
         String::from_utf8([event.event_type, event.data].concat()).unwrap()
     };
     assert_eq!(seen(SUMMARY, r#"{"code":"c","members":[]}"#), r#"berth-summary{"members":[]}"#);
@@ -267,7 +269,7 @@ fn summaries_are_filtered_like_states() {
 fn a_hidden_past_empties_summaries() {
     let access = Access { shows_past: false, ..showing(&["members"]) };
     let summary = EventBody { event_type: SUMMARY.into(), data: r#"{"members":["ann"]}"#.into() };
-    assert_eq!(access.shown_event(summary).data, "{}");
+    assert_eq!(access.event_for(Additions::NONE, summary, None).data, "{}");
 }
 
 #[test]
@@ -300,6 +302,70 @@ fn scenarios_act_as_users() {
         .then_rejected("id-retired")
         .when_message("room/other", "tick", json!({}))
         .then_rejected("id-retired");
+}
+
+#[test]
+fn scenarios_see_the_additions_of_their_user() {
+    Scenario::new(Room)
+        .as_user("alice")
+        .when("open", json!({}))
+        .then_sees(json!({ "members": ["jwt:alice"] }))
+        .then_sees_events(["berth-hidden"])
+        .claim("roles", ["auditor"])
+        .then_sees(json!({ "members": ["jwt:alice"], "owner": "jwt:alice" }))
+        .then_sees_events(["opened"]);
+}
+
+#[test]
+fn mistaken_additions_are_named() {
+    let reading = Allow::read(Id);
+    for (rules, text) in [
+        (vec![reading.shows_state(&["cost"])], "its ACCESS names 'cost', which is no field"),
+        (vec![reading.shows_events(&["priced"])], "its ACCESS names 'priced', which is no event type"),
+        (vec![reading.shows_state(&["tree"])], "its ACCESS shows 'tree', which has a recursive type"),
+        (vec![Allow::delete(Id).shows_state(&["code"])], "is no Allow::read"),
+        (vec![reading.shows_state(&["code"]); 65], "more than 64 rules"),
+    ] {
+        let error = declare(&rules, &[], &[]).unwrap_err().to_string();
+        assert!(error.contains(text), "{error}");
+    }
+}
+
+#[test]
+fn added_fields_are_optional_in_the_description() {
+    let rules = [
+        Allow::read(Id).shows_state(&["code", "seats"]).shows_events(&["opened"]),
+        Allow::read(In("owner")).shows_state(&["roles"]),
+    ];
+    let access = declare(&rules, &["members", "seats[].row"], &[]).unwrap().unwrap();
+    let described: Value = serde_json::from_slice(access.description()).unwrap();
+    let required = |path: &str| -> BTreeSet<&str> {
+        let names = described.pointer(&format!("/state{path}/required")).unwrap().as_array().unwrap();
+        names.iter().filter_map(Value::as_str).collect()
+    };
+
+    assert_eq!(fields_in(&described["state"]), "code, members, roles, seats");
+    assert_eq!(required(""), ["members", "seats"].into());
+    assert_eq!(required("/properties/seats/items"), ["row"].into());
+    assert_eq!(required("/properties/roles/additionalProperties"), ["pin", "row"].into());
+    assert!(described["events"]["opened"].is_object());
+}
+
+#[test]
+fn a_query_needs_a_rule_that_adds_its_field_to_all_rows() {
+    let rules = [Allow::read(Anyone), Allow::read(In("owner")).shows_state(&["code"])];
+    let access = declare(&rules, &["owner"], &[]).unwrap().unwrap();
+    let index = index::Definition::new(&["owner", "code"], &[]);
+    let claims = berth_types::caller::Claims::default();
+    let check = |fixed: &[(&str, &str)]| {
+        access.check_query(User { principal: "k:a", claims: &claims }, &index, &Range { fixed, ancestors: &[] }, None)
+    };
+
+    assert!(access.offers(&index));
+    assert_eq!(check(&[("owner", "k:a")]), Ok(()));
+    for fixed in [&[][..], &[("owner", "k:b")]] {
+        assert!(check(fixed).unwrap_err().contains("no access rule shows the field code"));
+    }
 }
 
 #[test]

@@ -104,7 +104,7 @@ impl ScriptKind {
             shown_past: definition.shown_past.unwrap_or(false),
         };
         let versioned =
-            |access: Access| access.of_version(definition.state_version, &definition.shown_earlier, &description);
+            |access: Access| access.of_version(definition.state_version, definition.earlier(), &description);
         let access = Access::with_ancestors(declared, &description, &|name| known.state_schema(name))?;
         let access = access.map(versioned).transpose()?;
         let initial = definition.initial_json.clone().unwrap_or_else(|| definition.initial.to_string());

@@ -14,7 +14,7 @@ use super::evolution::{self, Inherited, Lineage};
 use super::{
     Change, Code, Deployment, Failure, Host, Modules, Place, RUNTIME, Terms, changes, interned, libraries, short_hash,
 };
-use crate::access::{Names, ancestor_field, shown_path};
+use crate::access::{Earlier, Names, ancestor_field, shown_path};
 use crate::{Allow, Registry, Retention, Start, Unique, Who, violations};
 
 /// Limit on the kinds of a deployment.
@@ -90,6 +90,9 @@ pub struct Definition {
     /// before the first entry show nothing.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) shown_earlier: BTreeMap<u32, Names>,
+    /// Likewise for the additions of the rules for reading. Versions before the first entry have none.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) added_earlier: BTreeMap<u32, Vec<(Callers, Names)>>,
     /// A hash of the source of the function `migrate`. Release 0.2.0 wrote none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) migrate_hash: Option<String>,
@@ -219,6 +222,7 @@ impl Manifest {
             let refused = |cause| Failure::invalid(format!("the kind {name} {cause}")).at(after.place.clone());
             all.extend(followed.map_err(refused)?);
             after.shown_earlier = before.shown_below(after.state_version);
+            after.added_earlier = before.added_below(after.state_version);
             after.renews_timers = before.has_had_due() || after.has_due();
             // This lets the timers of a removed kind be dropped.
             after.renews_timers |= after.is_removed && before.has_expiry();
@@ -382,6 +386,40 @@ impl Definition {
         earlier
     }
 
+    /// The `added_earlier` of the deployment that follows this one.
+    fn added_below(&self, next_version: u32) -> BTreeMap<u32, Vec<(Callers, Names)>> {
+        let mut earlier = self.added_earlier.clone();
+        earlier.retain(|version, _| *version < next_version);
+        let resolved = |(who, shows): (&Callers, &Names)| {
+            let state = shows.state.iter().map(|spelling| shown_path(&self.state, spelling)).collect();
+            (who.clone(), Names { state, events: shows.events.clone() })
+        };
+        let own: Vec<_> = self.additions().map(resolved).collect();
+        if next_version > self.state_version && own != earlier.values().next_back().map_or(&[][..], Vec::as_slice) {
+            earlier.insert(self.state_version, own);
+        }
+        earlier
+    }
+
+    /// True if a rule for reading shows further fields or events.
+    pub fn has_additions(&self) -> bool {
+        self.additions().next().is_some()
+    }
+
+    fn additions(&self) -> impl Iterator<Item = (&Callers, &Names)> {
+        self.access.iter().filter_map(|rule| match rule {
+            Rule::Read { who, shows } if !shows.is_empty() => Some((who, shows)),
+            _ => None,
+        })
+    }
+
+    pub(super) fn earlier(&self) -> Earlier {
+        let added = self.added_earlier.iter().map(|(version, rules)| {
+            (*version, rules.iter().map(|(callers, names)| (callers.who(), names.clone())).collect())
+        });
+        Earlier { shown: self.shown_earlier.clone(), added: added.collect() }
+    }
+
     /// The fields of the state that unique values and access rules read.
     pub(super) fn read_fields(&self) -> impl Iterator<Item = &str> {
         let members = self.access.iter().flat_map(|rule| rule.callers().fields());
@@ -476,7 +514,7 @@ fn check_size(bytes: usize) -> Result<(), Failure> {
 
 /// Script kinds pass the checks of Rust kinds, whose messages use the names of Rust.
 pub(super) fn in_script_terms(message: &str) -> String {
-    const TERMS: [(&str, &str); 18] = [
+    const TERMS: [(&str, &str); 19] = [
         ("its ACCESS", "its `access`"),
         ("its SHOWN_STATE", "its `shownState`"),
         ("its SHOWN_EVENTS", "its `shownEvents`"),
@@ -489,6 +527,7 @@ pub(super) fn in_script_terms(message: &str) -> String {
         ("its START", "its `start`"),
         ("its UNIQUE", "its unique"),
         ("Allow::run", "allow.run"),
+        ("Allow::read", "allow.read"),
         ("Allow::signal", "allow.signal"),
         ("uses New", "uses \"new\""),
         ("claimed_from", "claimedFrom"),

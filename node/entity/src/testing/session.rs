@@ -178,14 +178,14 @@ impl Session {
     fn report(&self, effects: Effects) -> Result<Value, Failed> {
         let runner = &self.runner;
         let state = runner.state_json()?;
-        let access = runner.kind.access().filter(|_| !self.caller.roles.contains("read"));
-        let may_read = match access {
-            Some(access) => runner.is_among(&self.caller, access.readers())?,
-            None => self.caller.roles.contains("read"),
+        let is_trusted = self.caller.roles.contains("read");
+        let filter = if is_trusted { None } else { runner.filter_for(&self.caller)? };
+        let may_read = is_trusted || filter.is_some();
+        let seen_state = || match filter {
+            Some((access, additions)) => parsed(&access.state_for(additions, &state, access.state_version())),
+            None => parsed(&state),
         };
-        let seen_state = || parsed(&access.map_or_else(|| state.clone(), |access| access.shown_state(&state)));
-        let seen_events =
-            || runner.shown_history(access.map(|access| &**access)).map(|event| event_json(&event)).collect::<Value>();
+        let seen_events = || runner.shown_history(filter).map(|event| event_json(&event)).collect::<Value>();
         Ok(json!({
             "events": effects.events.iter().map(event_json).collect::<Value>(),
             "reply": effects.reply.as_deref().map(parsed),

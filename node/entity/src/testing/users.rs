@@ -1,6 +1,6 @@
 //! Scenarios as an end user: who the caller is, the kind's access rules, and what that caller would see.
 
-use berth_types::access::User;
+use berth_types::access::{Additions, User};
 use berth_types::caller::{Claims, Roles};
 use berth_types::event::{EventBody, is_tombstone};
 use serde::Serialize;
@@ -14,6 +14,9 @@ use crate::{Entity, EntityKey, family};
 
 /// The code of the problem that a client gets.
 const FORBIDDEN: &str = "forbidden";
+
+/// A kind's rules, and the additions that they give to one reader.
+pub(super) type Filter<'a> = (&'a Access, Additions);
 
 /// The caller of a scenario's commands, deletions and reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,7 +130,7 @@ impl<E: Entity> Scenario<E> {
     pub fn seen_state(&self) -> Option<Value> {
         let state = or_panic(self.runner.state_json());
         let shown = match self.filter().ok().filter(|_| self.runner.exists)? {
-            Some(access) => access.shown_state(&state),
+            Some((access, additions)) => access.state_for(additions, &state, access.state_version()),
             None => state,
         };
         Some(or_panic(serde_json::from_slice(&shown)))
@@ -136,21 +139,20 @@ impl<E: Entity> Scenario<E> {
     /// The type and data of each event that the caller would read in the history; `None` if the entity looks absent.
     #[track_caller]
     pub fn seen_events(&self) -> Option<Vec<(String, Value)>> {
-        let access = self.filter().ok().filter(|_| self.runner.version > 0)?;
+        let filter = self.filter().ok().filter(|_| self.runner.version > 0)?;
         let seen = |event: EventBody| {
             (String::from_utf8_lossy(&event.event_type).into_owned(), or_panic(serde_json::from_slice(&event.data)))
         };
-        Some(self.runner.shown_history(access).map(seen).collect())
+        Some(self.runner.shown_history(filter).map(seen).collect())
     }
 
-    /// The declarations by which the caller's reads are filtered, if they are. Fails if it may not read the entity.
+    /// The filter of the caller's reads, if they have one. Fails if it may not read the entity.
     #[track_caller]
-    fn filter(&self) -> Result<Option<&Access>, ()> {
+    fn filter(&self) -> Result<Option<Filter<'_>>, ()> {
         if self.caller.roles.contains("read") {
             return Ok(None);
         }
-        let access = self.runner.kind.access().ok_or(())?;
-        if or_panic(self.runner.is_among(&self.caller, access.readers())) { Ok(Some(access)) } else { Err(()) }
+        or_panic(self.runner.filter_for(&self.caller)).map(Some).ok_or(())
     }
 }
 
@@ -175,13 +177,22 @@ impl Runner {
         Ok(true)
     }
 
-    /// The history as a reader sees it, who needs no rule if `access` is `None`. Up to the last deletion, a user sees only tombstones.
-    pub(super) fn shown_history<'a>(&'a self, access: Option<&'a Access>) -> impl Iterator<Item = EventBody> + 'a {
+    /// The filter of an end user's reads. `None` if the user may not read the entity.
+    pub(super) fn filter_for(&self, caller: &Caller) -> Result<Option<Filter<'_>>, Error> {
+        let Some(access) = self.kind.access() else { return Ok(None) };
+        Ok(access.judge_by(|users| self.is_among(caller, users))?.map(|additions| (&**access, additions)))
+    }
+
+    /// The history as a reader sees it, who needs no rule if `filter` is `None`. Up to the last deletion, a user sees only tombstones.
+    pub(super) fn shown_history<'a>(&'a self, filter: Option<Filter<'a>>) -> impl Iterator<Item = EventBody> + 'a {
         let deletion = self.history.iter().rposition(|event| is_tombstone(&event.event_type));
-        self.history.iter().enumerate().map(move |(place, event)| match access {
+        self.history.iter().enumerate().map(move |(place, event)| match filter {
             None => event.clone(),
             Some(_) if !self.exists || Some(place) <= deletion => Shown::default().event(event.clone()),
-            Some(access) => access.shown_event(self.kind.without_aliases(event).unwrap_or_else(|| event.clone())),
+            Some((access, additions)) => {
+                let event = self.kind.without_aliases(event).unwrap_or_else(|| event.clone());
+                access.event_for(additions, event, access.state_version())
+            }
         })
     }
 

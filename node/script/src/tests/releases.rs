@@ -41,6 +41,31 @@ fn each_state_version_shows_what_it_did() {
 }
 
 #[test]
+fn earlier_states_show_additions_only_to_the_same_users() {
+    let release = |version: u32, shown: &str, who: &str, added: &str| {
+        format!(
+            "stateVersion: {version}, migrate: (old) => old, shownState: [{shown}],
+            access: [allow.read('anyone'), allow.read({who}).shows({{ state: [{added}] }})]"
+        )
+    };
+    let releases = [
+        release(0, "'n.a'", "{ claim: 'role', value: 'boss' }", "'n.b', 'n.c'"),
+        release(1, "", "'id'", "'n'"),
+        release(2, "", "'id'", ""),
+        release(3, "'n.b'", "'id'", "'n.a', 'n.c'"),
+    ];
+    let kind = after(&crate::host(PATIENT), &releases.each_ref().map(String::as_str));
+    let shown = |is_namesake: bool| {
+        let additions = std::iter::once(is_namesake).collect();
+        let state = br#"{"n":{"a":1,"b":2,"c":3}}"#;
+        [0, 1, 2, 3, 4].map(|version| kind.access().unwrap().state_for(additions, state, Some(version)))
+    };
+    let all = r#"{"n":{"a":1,"b":2,"c":3}}"#;
+    assert_eq!(shown(true), [r#"{"n":{"a":1}}"#, all, "{}", all, "{}"]);
+    assert_eq!(shown(false), ["{}", "{}", "{}", r#"{"n":{"b":2}}"#, "{}"]);
+}
+
+#[test]
 fn a_new_field_of_a_union_gets_its_default() {
     let host = crate::host(PATIENT);
     let form = |field: &str| format!("t.object({{ is: t.literal('a'), {field} }})");

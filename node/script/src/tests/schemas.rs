@@ -80,7 +80,8 @@ fn every_feature_takes_every_schema_and_spelling() {
             let kinds = deploy(&Terms::default(), &[source(way, "", &more) + &child]).unwrap();
             let (org, case) = (kinds.get("org").unwrap(), format!("{way}, {path}"));
             let (access, index) = (org.access().unwrap(), kinds.indexes("org").unwrap().iter().next().unwrap());
-            let seen: Value = serde_json::from_slice(&access.shown_state(state().to_string().as_bytes())).unwrap();
+            let seen: Value =
+                serde_json::from_slice(&access.shown_at(Some(0)).state(state().to_string().as_bytes())).unwrap();
             assert_eq!(seen, shown, "{case}");
             assert_eq!(
                 [readers(&**org, "x"), readers(&**kinds.get("org.note").unwrap(), "x/1")],
@@ -101,7 +102,8 @@ fn users_get_the_same_descriptions_and_events() {
         let (org, mut data) = (kinds.get("org").unwrap(), state());
         data["owner"]["newer"] = json!(1);
         let access = org.access().unwrap();
-        let event = access.shown_event(EventBody { event_type: "put".into(), data: data.to_string().into() });
+        let event =
+            access.shown_at(Some(0)).event(EventBody { event_type: "put".into(), data: data.to_string().into() });
         assert_eq!(serde_json::from_slice::<Value>(&event.data).unwrap(), state(), "{way}");
         let all: Value = serde_json::from_slice(org.description()).unwrap();
         let is_valid =
@@ -143,8 +145,13 @@ fn only_a_type_that_contains_itself_is_recursive() {
                 initial: { name: '', kids: [] }, access: [allow.read('anyone')]";
     let showing = |path| deploy(&Terms::default(), &[source("inline", "", &format!("{tree}, shownState: ['{path}']"))]);
     let kinds = showing("kids[].name").unwrap();
-    let seen =
-        kinds.get("org").unwrap().access().unwrap().shown_state(br#"{"name":"a","kids":[{"name":"b","kids":[]}]}"#);
+    let seen = kinds
+        .get("org")
+        .unwrap()
+        .access()
+        .unwrap()
+        .shown_at(Some(0))
+        .state(br#"{"name":"a","kids":[{"name":"b","kids":[]}]}"#);
     assert_eq!(seen, r#"{"kids":[{"name":"b"}]}"#);
     assert!(showing("kids").unwrap_err().contains("recursive type"));
 }

@@ -5,6 +5,9 @@
 //! family shares one log. Of a deleted entity, users see only the tombstone, which tells their open pages that it is gone. That stays so
 //! when its id is used again.
 //!
+//! The present state also decides which rules add fields and events. [`Additions`] mean the rules that have judged them, so nothing
+//! may take newer rules between a judgement and its use.
+//!
 //! A script's states and events stay as the code of their time wrote them, so each is reduced by its own state version.
 
 use std::sync::Arc;
@@ -13,14 +16,14 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use berth_node_entity::Registry;
-use berth_node_entity::access::{Access, Range, Shown};
+use berth_node_entity::access::{Access, Addition, Range, Shown};
 use berth_node_entity::script::state_version_of;
 use berth_node_storage::record::{EventBody, SUMMARY};
 use berth_shared::caller::Claims;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
-use berth_shared::protocol::access::User;
+use berth_shared::protocol::access::{Additions, User};
 use berth_shared::protocol::message::{Consistency, Moment};
 use berth_shared::protocol::query::{Definition, Selection, ancestor_of, ancestor_of_prefix};
 use berth_shared::seam::BootInstant;
@@ -43,12 +46,14 @@ pub struct EndUser {
     pending: Option<Arc<Pending>>,
     /// The last poll has found that the user may see only the tombstones up to this version.
     hidden_until: Version,
+    /// The additions that the last poll has found.
+    polled_additions: Additions,
 }
 
 /// The part of an entity that a user may see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Sight {
-    Content,
+    Content(Additions),
     /// A rule allows the user, but the entity does not exist.
     Tombstone,
     Nothing,
@@ -77,7 +82,8 @@ pub struct Present {
 
 impl EndUser {
     pub fn new(access: Arc<Access>, principal: &str, claims: Claims) -> Self {
-        Self { access, principal: principal.to_owned(), claims, pending: None, hidden_until: 0 }
+        let principal = principal.to_owned();
+        Self { access, principal, claims, pending: None, hidden_until: 0, polled_additions: Additions::NONE }
     }
 
     pub fn user(&self) -> User<'_> {
@@ -161,18 +167,33 @@ impl EndUser {
         self.pending.as_ref().is_none_or(|it| self.check_range(&it.index, &it.fixed, &grounds.ancestors, None).is_ok())
     }
 
+    /// Explains the refusal of a query whose rows the user may read, but not with the fields of its index.
+    pub(super) fn hidden_field(&self, grounds: &Grounds) -> Option<String> {
+        let Pending { index, fixed, .. } = self.pending.as_deref().filter(|_| self.access.adds_fields())?;
+        self.check_range(&Definition::default(), fixed, &grounds.ancestors, None).ok()?;
+        self.check_range(index, fixed, &grounds.ancestors, None).err()
+    }
+
     /// Checks a listing against the present ancestors, at their owner.
     pub async fn may_list(&self, reader: &Reader, kind: &str) -> Result<bool, Error> {
         let Some(key) = self.deciding_ancestor() else { return Ok(true) };
-        let Present { state, ancestors, .. } = reader.present(key, Consistency::Linearizable, Duration::ZERO).await?;
-        let (mut user, registry, mut grounds) = (self.clone(), reader.shard.newest_registry(), Grounds::default());
+        let present = reader.present(key, Consistency::Linearizable, Duration::ZERO).await?;
+        let mut user = self.clone();
+        let registry = reader.shard.newest_registry();
         user.take_rules(&registry, kind);
-        let is_named = |key: &EntityKey| grounds::names(user.access.readers(), key);
+        user.may_read_range(user.grounds_below(reader, &registry, key, present))
+    }
+
+    /// The states that the rules for reading name, of the ancestor `key` and those above it. The rules must be those of `registry`.
+    fn grounds_below(&self, reader: &Reader, registry: &Registry, key: &EntityKey, present: Present) -> Grounds {
+        let Present { state, ancestors, .. } = present;
+        let mut grounds = Grounds::default();
+        let is_named = |key: &EntityKey| grounds::names(self.access.readers(), key);
         let nearest = state.ok().filter(|_| is_named(key)).map(|read| (key, read));
         for (key, read) in ancestors.read(reader, is_named).into_iter().chain(nearest) {
-            grounds.add_ancestor(reader, &registry, key, read.state, read.state_version);
+            grounds.add_ancestor(reader, registry, key, read.state, read.state_version);
         }
-        user.may_read_range(grounds)
+        grounds
     }
 
     /// True if the rules for reading name a field of the entity, and mean another state version than this one.
@@ -184,13 +205,47 @@ impl EndUser {
     /// The shown fields of the present state of an entity without a parent, if the user may read it. Not for a state that the rules
     /// [cannot judge](Self::cannot_judge).
     pub fn view(&self, key: &EntityKey, state: &[u8], state_version: Option<u32>) -> Option<Bytes> {
-        self.may_read(key, Some(state)).then(|| self.access.shown_at(state_version).state(state))
+        self.judge(key, Some(state)).map(|additions| self.access.state_for(additions, state, state_version))
     }
 
     /// The shown fields of a state in a listing or a query, which has proved that the user may read it. That proof does not hold
     /// for a later state version.
-    pub(super) fn reduce(&self, state: &[u8], state_version: Option<u32>) -> Option<Bytes> {
+    pub(super) async fn reduce(
+        &self,
+        reader: &Reader,
+        key: &EntityKey,
+        state: &Bytes,
+        state_version: Option<u32>,
+    ) -> Option<Bytes> {
+        if self.access.adds_fields()
+            && let Some(shown) = Box::pin(self.clone().reduce_with_additions(reader, key, state, state_version)).await
+        {
+            return Some(shown);
+        }
         (state_version <= self.access.state_version()).then(|| self.access.shown_at(state_version).state(state))
+    }
+
+    /// Judges one row by itself, with ancestors that are read after it. `None` if no rule adds anything. A state that cannot be
+    /// read or is not migrated proves no addition, and does not hold up the page.
+    async fn reduce_with_additions(
+        mut self,
+        reader: &Reader,
+        key: &EntityKey,
+        state: &Bytes,
+        state_version: Option<u32>,
+    ) -> Option<Bytes> {
+        let names_ancestor = |addition: &Addition| addition.users().ancestor_fields().next().is_some();
+        let parent = match key.parent().filter(|_| self.access.additions().iter().any(names_ancestor)) {
+            Some(key) => reader.present(&key, Consistency::Stale, Duration::ZERO).await.ok().map(|read| (key, read)),
+            None => None,
+        };
+
+        let registry = reader.shard.newest_registry();
+        self.take_rules(&registry, key.kind());
+        let grounds = parent.map(|(key, present)| self.grounds_below(reader, &registry, &key, present));
+        let own = (!self.cannot_judge(state_version)).then_some(&**state);
+        let additions = self.access.judge(self.user(), key, own, &grounds.unwrap_or_default().ancestors)?;
+        (additions != Additions::NONE).then(|| self.access.state_for(additions, state, state_version))
     }
 
     /// Converts the result of a read of the present state, for an entity without a parent.
@@ -201,8 +256,8 @@ impl EndUser {
         read: Result<EntityState, Error>,
     ) -> Result<EntityState, Error> {
         self.catch_up(&reader.shard, key);
-        let may_read = self.may_read_alone(reader, key, read.as_ref().ok());
-        self.shown(read, may_read)
+        let judged = self.judge_alone(reader, key, read.as_ref().ok());
+        self.shown(read, judged?)
     }
 
     /// Reads the present state of a child. A replica has `patience` to catch up with a session.
@@ -214,17 +269,17 @@ impl EndUser {
         patience: Duration,
     ) -> Result<EntityState, Error> {
         let present = reader.present(key, consistency, patience).await?;
-        let may_read = self.grounds(reader, key, &present).admit(self.access.readers(), self.user(), key);
-        self.shown(present.state, may_read)
+        let judged = self.grounds(reader, key, &present).judge(&self.access, self.user(), key)?;
+        self.shown(present.state, judged)
     }
 
-    fn shown(&self, read: Result<EntityState, Error>, may_read: Result<bool, Error>) -> Result<EntityState, Error> {
-        match (read, may_read?) {
-            (Ok(read), true) => {
-                Ok(EntityState { state: self.access.shown_at(read.state_version).state(&read.state), ..read })
+    fn shown(&self, read: Result<EntityState, Error>, judged: Option<Additions>) -> Result<EntityState, Error> {
+        match (read, judged) {
+            (Ok(read), Some(additions)) => {
+                Ok(EntityState { state: self.access.state_for(additions, &read.state, read.state_version), ..read })
             }
-            (Ok(_), false) => Err(Error::NotFound),
-            (Err(error), false) if concerns_entity(&error) => Err(Error::NotFound),
+            (Ok(_), None) => Err(Error::NotFound),
+            (Err(error), None) if concerns_entity(&error) => Err(Error::NotFound),
             (Err(error), _) => Err(error),
         }
     }
@@ -243,14 +298,14 @@ impl EndUser {
         let past = reader.past(key, moment, consistency, deadline).await;
         self.catch_up(&reader.shard, key);
         let version = past.as_ref().map_or(0, |past| past.version);
-        self.check_content(reader, key, Consistency::Stale, version).await?;
+        let additions = self.check_content(reader, key, Consistency::Stale, version).await?;
         self.check_past()?;
 
         let past = past?;
         if reader.last_deletion(key, version).await? >= version {
             return Err(Error::NotFound);
         }
-        Ok(EntityState { state: self.access.shown_at(past.state_version).state(&past.state), ..past })
+        Ok(EntityState { state: self.access.state_for(additions, &past.state, past.state_version), ..past })
     }
 
     fn check_past(&self) -> Result<(), Error> {
@@ -269,10 +324,7 @@ impl EndUser {
     /// Like [`Reader::poll`]. The events must then pass [`Self::shown_events`]. A stranger waits as for an entity that does not
     /// exist: through all events, until one lets it in.
     pub async fn poll(&mut self, reader: &Reader, key: &EntityKey, poll: &Poll) -> Result<Polled, Error> {
-        if planted::is(Bug::RuleBeforeRead)
-            && key.has_parent()
-            && self.barred_at(reader, key, Consistency::Stale, 0).await?.is_none()
-        {
+        if planted::is(Bug::RuleBeforeRead) && key.has_parent() && self.additions_now(reader, key, 0).await?.is_some() {
             return reader.poll(key, poll).await;
         }
         let clock = &reader.shard.seams().clock;
@@ -289,9 +341,10 @@ impl EndUser {
                     let last = found.page.events.last().map_or(0, |event| event.version);
                     let (sight, version) = self.sight(reader, key, Consistency::Stale, last).await?;
                     self.hidden_until = match (sight, found.page.events.first()) {
-                        (Sight::Content, Some(first)) => reader.last_deletion(key, first.version).await?,
+                        (Sight::Content(_), Some(first)) => reader.last_deletion(key, first.version).await?,
                         _ => Version::MAX,
                     };
+                    self.polled_additions = sight.additions().unwrap_or_default();
                     match (sight == Sight::Nothing).then_some(version) {
                         None if after != poll.after => {
                             after = poll.after;
@@ -322,36 +375,34 @@ impl EndUser {
             let EventBody { event_type, data } = if event.version <= self.hidden_until {
                 nothing.event(stored)
             } else {
-                self.access.shown_event_at(stored, state_version)
+                self.access.event_for(self.polled_additions, stored, state_version)
             };
             (event.event_type, event.data, event.metadata) = (event_type, data, Bytes::new());
         }
         polled
     }
 
-    /// Returns the entity's present version if the user may not see its content, and `None` if it may. The state that decides is at least
-    /// as new as `version_min`.
-    pub async fn barred_at(
+    /// The user's additions on this replica, or `None` if the user may not see the entity's content. The state that decides is at
+    /// least as new as `version_min`.
+    pub async fn additions_now(
         &mut self,
         reader: &Reader,
         key: &EntityKey,
-        consistency: Consistency,
         version_min: Version,
-    ) -> Result<Option<Version>, Error> {
-        let (sight, version) = self.sight(reader, key, consistency, version_min).await?;
-        Ok((sight != Sight::Content).then_some(version))
+    ) -> Result<Option<Additions>, Error> {
+        Ok(self.sight(reader, key, Consistency::Stale, version_min).await?.0.additions())
     }
 
-    /// Like [`Self::barred_at`], and fails as a read of the present state would.
+    /// Like [`Self::additions_now`], and fails as a read of the present state would.
     async fn check_content(
         &mut self,
         reader: &Reader,
         key: &EntityKey,
         consistency: Consistency,
         version_min: Version,
-    ) -> Result<(), Error> {
+    ) -> Result<Additions, Error> {
         match self.sight(reader, key, consistency, version_min).await? {
-            (Sight::Content, _) => Ok(()),
+            (Sight::Content(additions), _) => Ok(additions),
             (Sight::Tombstone, 1..) => Err(Error::Deleted),
             _ => Err(Error::NotFound),
         }
@@ -365,14 +416,14 @@ impl EndUser {
         consistency: Consistency,
         version_min: Version,
     ) -> Result<(Sight, Version), Error> {
-        if self.may_read(key, None) {
+        if let Some(additions) = self.judge(key, None).filter(|it| !self.access.may_add_to(*it, self.user(), key)) {
             let warrant = reader.warrant(consistency, Duration::ZERO).await?;
             let lineage = Box::pin(reader.lineage(key)).await;
             reader.confirm_key(warrant, key).await?;
             return match lineage {
                 Ok(lineage) if lineage.is_deleted() => Ok((Sight::Tombstone, lineage.stored_version())),
-                Ok(lineage) if lineage.stored_version() > 0 => Ok((Sight::Content, version_min)),
-                Ok(_) | Err(Error::NotFound) if version_min == 0 => Ok((Sight::Content, 0)),
+                Ok(lineage) if lineage.stored_version() > 0 => Ok((Sight::Content(additions), version_min)),
+                Ok(_) | Err(Error::NotFound) if version_min == 0 => Ok((Sight::Content(additions), 0)),
                 Ok(_) => Err(Error::NotFound),
                 Err(error) => Err(error),
             };
@@ -381,22 +432,27 @@ impl EndUser {
         if present.stored_version < version_min {
             return Err(Error::Behind);
         }
-        let may_read = match key.has_parent() {
-            true => self.grounds(reader, key, &present).admit(self.access.readers(), self.user(), key)?,
-            false => self.may_read_alone(reader, key, present.state.as_ref().ok())?,
+        let judged = match key.has_parent() {
+            true => self.grounds(reader, key, &present).judge(&self.access, self.user(), key)?,
+            false => self.judge_alone(reader, key, present.state.as_ref().ok())?,
         };
-        let sight = match present.state {
-            _ if !may_read => Sight::Nothing,
-            Err(Error::Deleted | Error::NotFound) => Sight::Tombstone,
-            _ => Sight::Content,
+        let sight = match (judged, present.state) {
+            (None, _) => Sight::Nothing,
+            (_, Err(Error::Deleted | Error::NotFound)) => Sight::Tombstone,
+            (Some(additions), _) => Sight::Content(additions),
         };
         Ok((sight, present.stored_version))
     }
 
     /// Applies the rules to an entity without a parent. Fails if that depends on a state which has yet to be migrated.
-    fn may_read_alone(&mut self, reader: &Reader, key: &EntityKey, read: Option<&EntityState>) -> Result<bool, Error> {
+    fn judge_alone(
+        &mut self,
+        reader: &Reader,
+        key: &EntityKey,
+        read: Option<&EntityState>,
+    ) -> Result<Option<Additions>, Error> {
         let Some(other) = read.filter(|read| self.cannot_judge(read.state_version)) else {
-            return Ok(self.may_read(key, read.map(|read| &*read.state)));
+            return Ok(self.judge(key, read.map(|read| &*read.state)));
         };
         // The state may also be newer than the rules.
         let (registry, mut grounds) = (reader.shard.newest_registry(), Grounds::default());
@@ -404,12 +460,18 @@ impl EndUser {
         if grounds.is_current(reader, &registry, key, other.state_version) {
             grounds.own = Some(other.state.clone());
         }
-        grounds.admit(self.access.readers(), self.user(), key)
+        grounds.judge(&self.access, self.user(), key)
     }
 
     /// Applies the rules that name no ancestor.
-    fn may_read(&self, key: &EntityKey, state: Option<&[u8]>) -> bool {
-        self.access.readers().includes_reader(self.user(), key, state, &[])
+    fn judge(&self, key: &EntityKey, state: Option<&[u8]>) -> Option<Additions> {
+        self.access.judge(self.user(), key, state, &[])
+    }
+}
+
+impl Sight {
+    fn additions(self) -> Option<Additions> {
+        if let Self::Content(additions) = self { Some(additions) } else { None }
     }
 }
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use berth_node_entity::Registry;
-use berth_node_entity::access::Audience;
+use berth_node_entity::access::{Access, Audience};
 use berth_shared::key::EntityKey;
-use berth_shared::protocol::access::User;
+use berth_shared::protocol::access::{Additions, User};
 use berth_shared::seam::BootInstant;
 
 use crate::reads::end_user::Present;
@@ -56,10 +56,14 @@ impl Present {
 }
 
 impl Grounds {
-    /// Whether the audience has this reader of the entity `key`. Fails if that depends on a state which is left out.
-    pub(super) fn admit(self, audience: &Audience, user: User<'_>, key: &EntityKey) -> Result<bool, Error> {
-        let is_included = audience.includes_reader(user, key, self.own.as_deref(), &self.ancestors);
-        self.unless(is_included)
+    /// The additions that the user gets of the entity `key`, or `None` if the user may not read it. Fails if that depends on a
+    /// state which is left out.
+    pub(super) fn judge(self, access: &Access, user: User<'_>, key: &EntityKey) -> Result<Option<Additions>, Error> {
+        let judged = access.judge(user, key, self.own.as_deref(), &self.ancestors);
+        match self.gap {
+            Some(gap) if judged.is_none_or(|found| access.may_add_to(found, user, key)) => Err(gap),
+            _ => Ok(judged),
+        }
     }
 
     /// Passes on a verdict of the rules, unless it is a refusal that a missing state may have caused.

@@ -52,7 +52,7 @@ pub(crate) async fn read(
             let (version, state) = match past {
                 Past::State { version, json, state_version } => {
                     let json = match user {
-                        Some(user) => user.reduce(&json, state_version),
+                        Some(user) => user.reduce(wanted.reader, &wanted.key, &json, state_version).await,
                         None => Some(json),
                     };
                     (version, json.and_then(|json| String::from_utf8(json.into()).ok()))

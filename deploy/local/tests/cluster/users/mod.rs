@@ -1,5 +1,6 @@
 //! The role `use`, on real nodes and a gateway in this process.
 
+mod additions;
 mod advice;
 mod batches;
 mod families;

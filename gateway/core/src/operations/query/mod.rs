@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use berth_shared::auth::{Principal, Role, Target};
 use berth_shared::backoff::Backoff;
+use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::Consistency;
 use berth_shared::protocol::query as wire;
@@ -121,12 +122,22 @@ impl Request for QueryRequest {
             };
             let (mut page, sources) = read_page(forward, rows, paging, reading, question).await?;
             let history = |kind: &str, id: &str| super::tags::history_of_row(forward.nodes(), kind, id, &sources.seen);
-            let included = rows.includes.map(|includes| {
-                let referred = page.entities.iter().flat_map(|row| includes.of_row(rows.kind, rows.index, row));
-                let referred: BTreeSet<_> = referred.map(|(_, key)| key).collect();
-                if let Some(interest) = question.interest {
-                    interest.refer_to(wire::ancestor_of(rows.kind, rows.conditions), &referred);
+            let referred = rows.includes.into_iter().flat_map(|includes| {
+                page.entities.iter().flat_map(move |row| includes.of_row(rows.kind, rows.index, row))
+            });
+            let referred: BTreeSet<_> = referred.map(|(_, key)| key).collect();
+            if let Some(interest) = question.interest {
+                // The fields of a row may depend on its own ancestors, and not only on those that all rows share.
+                let has_additions =
+                    self.paging.includes_state && rows.acting.is_checked() && forward.differs_by_reader(rows.kind);
+                if has_additions || rows.includes.is_some() {
+                    let keys = page.entities.iter().filter(|_| has_additions);
+                    let parents = keys.filter_map(|row| EntityKey::new(rows.kind, &row.id).ok()?.parent());
+                    interest
+                        .refer_to(parents.chain(wire::ancestor_of(rows.kind, rows.conditions)).collect(), &referred);
                 }
+            }
+            let included = rows.includes.map(|_| {
                 let mut included = Vec::new();
                 for key in &referred {
                     let Some(found) = page.included.remove(key) else { continue };

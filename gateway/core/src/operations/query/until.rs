@@ -1,7 +1,7 @@
 //! The conditions of `until`. They are written, typed and compared like those of `where`, but tested on one state, and so need no
 //! index. Pure.
 
-use berth_shared::protocol::query::{self as wire, TypedField};
+use berth_shared::protocol::query::{self as wire, FieldPath, TypedField};
 use serde_json::Value as Json;
 
 use super::request::{CONDITIONS_MAX, Condition};
@@ -43,6 +43,10 @@ impl Until<Condition> {
 }
 
 impl Until {
+    pub(crate) fn fields(&self) -> impl Iterator<Item = &FieldPath> {
+        self.0.iter().flatten().map(|(field, _)| &field.path)
+    }
+
     /// `state` is JSON. As in an index, a missing field counts as null.
     pub(crate) fn is_met(&self, state: &[u8]) -> bool {
         let Ok(state) = serde_json::from_slice::<Json>(state) else { return false };

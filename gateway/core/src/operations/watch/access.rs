@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use berth_shared::auth::Principal;
 use berth_shared::key::EntityKey;
-use berth_shared::protocol::access::User;
 
 use super::reader::Reader;
 use super::{Snapshot, Watches};
@@ -27,9 +26,8 @@ impl<N: Nodes> AccessCheck<N> {
         names.sort_unstable();
         names.dedup();
 
-        let (snapshot, readers, _) = self.0.shown(key, &names).await?;
+        let (snapshot, audience, _) = self.0.shown(key, &names, &[]).await?;
         let exists = matches!(snapshot, Snapshot::State(..));
-        let users = users.iter().map(|user| User { principal: &user.name, claims: &user.claims });
-        Some(users.map(|user| exists && readers.include(user, key.id())).collect())
+        Some(users.iter().map(|user| exists && audience.judge(user, key).is_some()).collect())
     }
 }

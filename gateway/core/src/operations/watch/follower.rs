@@ -9,8 +9,7 @@ use std::time::Duration;
 use berth_shared::backoff::Backoff;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::protocol::access::Readers;
-use berth_shared::protocol::peer;
+use berth_shared::protocol::access::Additions;
 use berth_shared::seam::Seams;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -18,7 +17,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::reader::{Known, Reader};
-use super::{Snapshot, SnapshotMark};
+use super::{Audience, Snapshot, SnapshotMark};
 use crate::nodes::Nodes;
 
 /// Larger states, counted with their readers, are not kept, which bounds the memory per entity. Each watch reads them when its client is ready.
@@ -27,6 +26,8 @@ pub(super) const KEPT_BYTES_MAX: usize = 4 * 1024;
 const LARGE_VIEW_BYTES_MAX: usize = 256 * 1024;
 /// The room for such views in one gateway.
 const LARGE_VIEWS_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Limit on the additions for whose states a follower asks. Users with others read for themselves.
+const ADDITIONS_MAX: usize = 16;
 /// Time after which an entity is read again although it has no new event. A recovery may have taken it back to an older state, or
 /// a deployment through another gateway may have changed what users see.
 const WAIT_MAX: Duration = Duration::from_secs(20);
@@ -63,6 +64,8 @@ pub(super) struct Board {
     pub(super) is_for_users: bool,
     /// The number of subscriptions of each such user. Nodes list no other readers, however many members a rule names.
     watchers: Mutex<BTreeMap<Arc<str>, usize>>,
+    /// The number of subscriptions with each combination of additions.
+    additions: Mutex<BTreeMap<Additions, usize>>,
     /// While this is true, a kind that nodes do not know may be about to be deployed.
     awaits_kinds: Arc<AtomicBool>,
     pub(super) stop: CancellationToken,
@@ -77,7 +80,7 @@ pub(super) struct News {
     /// `None` for a state that is too large to keep.
     pub(super) snapshot: Option<Snapshot>,
     /// The end users who may see `snapshot`, if the follower reads for such.
-    pub(super) readers: Option<Arc<Readers>>,
+    pub(super) audience: Option<Arc<Audience>>,
     /// The room that a large view takes.
     _room: Option<Arc<OwnedSemaphorePermit>>,
 }
@@ -101,7 +104,20 @@ impl Board {
         let (news, finished) = (watch::Sender::new(None), watch::Sender::new(0));
         let (read_wanted, confirmed, is_stale) = (Notify::new(), Notify::new(), watch::Sender::new(false));
         let (begun, watchers) = (AtomicU64::new(0), Mutex::default());
-        Self { news, begun, finished, read_wanted, confirmed, is_stale, is_for_users, watchers, awaits_kinds, stop }
+        let additions = Mutex::default();
+        Self {
+            news,
+            begun,
+            finished,
+            read_wanted,
+            confirmed,
+            is_stale,
+            is_for_users,
+            watchers,
+            additions,
+            awaits_kinds,
+            stop,
+        }
     }
 
     /// Reads that begin after this call tell whether the user may see the entity.
@@ -109,11 +125,20 @@ impl Board {
         *self.watchers.lock().entry(name.clone()).or_default() += 1;
     }
 
-    pub(super) fn remove_watcher(&self, name: &str) {
-        let mut watchers = self.watchers.lock();
-        match watchers.get_mut(name) {
-            Some(subscriptions) if *subscriptions > 1 => *subscriptions -= 1,
-            _ => _ = watchers.remove(name),
+    pub(super) fn remove_watcher(&self, name: &Arc<str>, additions: Additions) {
+        count_down(&mut self.watchers.lock(), name);
+        self.replace_additions(additions, Additions::NONE);
+    }
+
+    /// Notes that a subscription's user has other additions. Later reads ask for their state.
+    pub(super) fn replace_additions(&self, old: Additions, new: Additions) {
+        if old == new {
+            return;
+        }
+        let mut additions = self.additions.lock();
+        count_down(&mut additions, &old);
+        if new != Additions::NONE {
+            *additions.entry(new).or_default() += 1;
         }
     }
 
@@ -154,16 +179,15 @@ impl Board {
         }
     }
 
-    fn publish(&self, round: u64, snapshot: Snapshot, readers: Option<Readers>, waits: &Waits) -> SnapshotMark {
+    fn publish(&self, round: u64, snapshot: Snapshot, audience: Option<Audience>, waits: &Waits) -> SnapshotMark {
         let mut mark = snapshot.mark();
-        if let Some(readers) = &readers {
+        if let Some(audience) = &audience {
             // An ancestor or a new release of the kind may change the readers, and leave the version as it is.
-            let encoded = peer::encode(&(readers, &readers.joint)).unwrap_or_default();
-            mark.checksum = crc32c::crc32c_append(mark.checksum, &encoded);
+            mark.checksum = audience.checksum(mark.checksum);
         }
         let state_bytes = if let Snapshot::State(_, state) = &snapshot { state.len() } else { 0 };
-        let bytes = state_bytes + readers.as_ref().map_or(0, Readers::bytes);
-        let wants_room = readers.is_some() && (KEPT_BYTES_MAX + 1..=LARGE_VIEW_BYTES_MAX).contains(&bytes);
+        let bytes = state_bytes + audience.as_ref().map_or(0, Audience::bytes);
+        let wants_room = audience.is_some() && (KEPT_BYTES_MAX + 1..=LARGE_VIEW_BYTES_MAX).contains(&bytes);
         let room = wants_room.then(|| waits.large_views.clone().try_acquire_many_owned(bytes as u32).ok()).flatten();
         let snapshot = match snapshot {
             Snapshot::State(..) if bytes > KEPT_BYTES_MAX && room.is_none() => None,
@@ -171,8 +195,8 @@ impl Board {
             Snapshot::State(tag, state) => Some(Snapshot::State(tag, Bytes::copy_from_slice(&state))),
             other => Some(other),
         };
-        let readers = readers.filter(|_| snapshot.is_some()).map(Arc::new);
-        let found = News { round, mark, snapshot, readers, _room: room.map(Arc::new) };
+        let audience = audience.filter(|_| snapshot.is_some()).map(Arc::new);
+        let found = News { round, mark, snapshot, audience, _room: room.map(Arc::new) };
         self.news.send_if_modified(|news| news.replace(found).is_none_or(|old| old.mark != mark));
         self.finished.send_replace(round);
         self.confirmed.notify_one();
@@ -202,6 +226,13 @@ impl Drop for Checking<'_> {
     }
 }
 
+fn count_down<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) {
+    match counts.get_mut(key) {
+        Some(count) if *count > 1 => *count -= 1,
+        _ => _ = counts.remove(key),
+    }
+}
+
 /// Follows an entity for ever.
 pub(super) async fn follow<N: Nodes>(
     key: EntityKey,
@@ -227,19 +258,20 @@ async fn read_changes<N: Nodes>(key: &EntityKey, board: &Board, reader: &Reader<
             true => {
                 let watchers: Vec<_> = board.watchers.lock().keys().cloned().collect();
                 let names: Vec<_> = watchers.iter().map(|name| &**name).collect();
-                let read = Box::pin(reader.shown(key, &names)).await;
-                read.map(|(snapshot, readers, ancestry)| (snapshot, Some(readers), ancestry))
+                let wanted: Vec<_> = board.additions.lock().keys().copied().take(ADDITIONS_MAX).collect();
+                let read = Box::pin(reader.shown(key, &names, &wanted)).await;
+                read.map(|(snapshot, audience, ancestry)| (snapshot, Some(audience), ancestry))
             }
         };
         let read =
             read.filter(|(snapshot, ..)| !(is_early && matches!(snapshot, Snapshot::Refused(Code::UnknownKind, _))));
-        let Some((snapshot, readers, ancestry)) = read else {
+        let Some((snapshot, audience, ancestry)) = read else {
             seams.spawner.sleep(backoff.step()).await;
             continue;
         };
         backoff.reset();
         let is_refused = matches!(snapshot, Snapshot::Refused(..));
-        let mark = board.publish(round, snapshot, readers, waits);
+        let mark = board.publish(round, snapshot, audience, waits);
         version = if is_refused { 0 } else { mark.version };
         tokio::select! {
             biased;

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use berth_shared::key::EntityKey;
-use berth_shared::protocol::access::Readers;
+use berth_shared::protocol::access::Additions;
 use berth_shared::protocol::views::ViewId;
 use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::follower::KEPT_BYTES_MAX;
-use super::{Snapshot, Watches};
+use super::{Audience, Snapshot, Watches};
 use crate::nodes::Nodes;
 
 /// Counts one entity towards `watched_entities_max`, until it is dropped.
@@ -31,15 +31,16 @@ impl<N: Nodes> Watches<N> {
         self.waits.polls.clone().try_acquire_owned().ok()
     }
 
-    /// Reads an entity in a held view: its shown fields and their readers if there are `watchers`, and otherwise its whole state.
-    /// `None` if the read should be repeated in another view.
+    /// Reads an entity in a held view: its shown fields and their audience if there are `watchers`, and otherwise its whole state.
+    /// The audience has the state for at least the first of the `wanted` additions. `None` if the read should be repeated in another view.
     pub(crate) async fn read_in_view(
         &self,
         key: &EntityKey,
         watchers: Option<&[&str]>,
+        wanted: &[Additions],
         view: ViewId,
-    ) -> Option<(Snapshot, Readers)> {
-        self.reader.in_view(key, watchers, view).await
+    ) -> Option<(Snapshot, Audience)> {
+        self.reader.in_view(key, watchers, wanted, view).await
     }
 
     /// Prepares a snapshot for being kept, and returns the room that it takes. `None` if there is none, or it is a refusal.

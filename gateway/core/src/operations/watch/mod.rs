@@ -2,9 +2,11 @@
 //! nodes see one long poll however many pages show it. A watch only learns that there is news, and takes the newest state when
 //! its client is ready for it. Nothing queues up for a slow client; it skips versions.
 //!
-//! End users share a second follower, which reads only the shown fields, and who may see them.
+//! End users share a second follower, which reads only the shown fields, and who may see them. If rules add fields, it also reads
+//! one state for each combination of additions that its users have.
 
 mod access;
+mod audience;
 mod follower;
 mod framed;
 mod reader;
@@ -19,6 +21,7 @@ use berth_shared::auth::Principal;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
+use berth_shared::protocol::query::FieldPath;
 use berth_shared::protocol::tags::{History, Tag};
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::Seams;
@@ -31,6 +34,7 @@ use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub(crate) use self::access::AccessCheck;
+pub(crate) use self::audience::Audience;
 pub(crate) use self::framed::EntityPlace;
 
 use self::follower::{Board, News, Waits};
@@ -67,7 +71,8 @@ pub(crate) struct Watches<N> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct WatchTarget {
     pub(crate) key: EntityKey,
-    /// The version that the client has, and need not be sent again unless a restore or a recovery may have reused it.
+    /// The version that the client has, and need not be sent again unless a restore or a recovery may have reused it, or the
+    /// kind's rules add fields.
     pub(crate) version: Option<Version>,
 }
 
@@ -170,7 +175,18 @@ impl<N: Nodes> Watches<N> {
         wanted: Vec<WatchTarget>,
         principal: &Principal,
     ) -> Result<BoxStream<'static, (EntityKey, Snapshot)>, Problem> {
-        let waiting: Waiting = self.subscribe(wanted, principal)?.into_iter().map(|one| one.next().boxed()).collect();
+        self.watch_fields(wanted, principal, &[])
+    }
+
+    /// Like [`Self::watch`]. If a kind's rules add fields, an entity is refused once they hide one of the `needed` from its reader.
+    pub(super) fn watch_fields(
+        &self,
+        wanted: Vec<WatchTarget>,
+        principal: &Principal,
+        needed: &[FieldPath],
+    ) -> Result<BoxStream<'static, (EntityKey, Snapshot)>, Problem> {
+        let subscriptions = self.subscribe(wanted, principal, needed)?;
+        let waiting: Waiting = subscriptions.into_iter().map(|one| one.next().boxed()).collect();
         let state = (waiting, self.reader.clone(), self.seams.clone());
         let changes = stream::unfold(state, |(mut waiting, reader, seams)| async move {
             let change = next_change(&mut waiting, &reader, &seams).await?;
@@ -179,7 +195,12 @@ impl<N: Nodes> Watches<N> {
         Ok(changes.boxed())
     }
 
-    fn subscribe(&self, wanted: Vec<WatchTarget>, principal: &Principal) -> Result<Vec<Subscription>, Problem> {
+    fn subscribe(
+        &self,
+        wanted: Vec<WatchTarget>,
+        principal: &Principal,
+        needed: &[FieldPath],
+    ) -> Result<Vec<Subscription>, Problem> {
         let follower_of = |key: &EntityKey| (key.clone(), Acting::reading(principal, key).is_checked());
         let mut followed = self.followed.lock();
         let added = wanted.iter().filter(|wanted| !followed.contains_key(&follower_of(&wanted.key))).count();
@@ -201,7 +222,7 @@ impl<N: Nodes> Watches<N> {
                 _ => board.ask_for_read(),
             }
             let (news, followed) = (board.subscribe(), self.followed.clone());
-            let user = board.is_for_users.then(|| Watcher { principal: principal.clone(), taken: None });
+            let user = board.is_for_users.then(|| Watcher::new(principal, needed));
             Subscription {
                 key,
                 board,
@@ -348,7 +369,7 @@ impl Subscription {
 impl Drop for Subscription {
     fn drop(&mut self) {
         if let Some(user) = &self.user {
-            self.board.remove_watcher(&user.principal.name);
+            self.board.remove_watcher(&user.principal.name, user.additions);
         }
         let mut followed = self.followed.lock();
         let follower = (self.key.clone(), self.board.is_for_users);

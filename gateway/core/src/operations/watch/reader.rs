@@ -6,15 +6,15 @@ use std::time::Duration;
 use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::protocol::access::{Content, Followed, Readers};
+use berth_shared::protocol::access::{Added, Additions, Content, Followed, Readers};
 use berth_shared::protocol::message::{Consistency, Response, TOMBSTONE};
 use berth_shared::protocol::tags::Tag;
 use berth_shared::protocol::views::{VIEW_LOST, ViewId};
 use berth_shared::round_trip::TimeLimit;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
-use super::Snapshot;
-use crate::forward::{Acting, Forward, Page, Reply};
+use super::{Audience, Snapshot};
+use crate::forward::{Acting, Forward, Page, Reply, Watched};
 use crate::nodes::Nodes;
 use crate::operations::lanes::Lanes;
 use crate::operations::tags::history_at;
@@ -87,43 +87,44 @@ impl<N: Nodes> Reader<N> {
     }
 
     /// Reads the shown fields of an entity, who may see them, and its [ancestry](Known::ancestry). Other principals than `watchers`
-    /// may be left out. `None` if the read should be repeated.
-    pub(super) async fn shown(&self, key: &EntityKey, watchers: &[&str]) -> Option<(Snapshot, Readers, Option<u64>)> {
+    /// may be left out, and so may the states for all `wanted` additions but the first. `None` if the read should be repeated.
+    pub(super) async fn shown(
+        &self,
+        key: &EntityKey,
+        watchers: &[&str],
+        wanted: &[Additions],
+    ) -> Option<(Snapshot, Audience, Option<u64>)> {
         let _turn = self.turn(key).await;
         let time = self.forward.time(READ_TIME);
-        let reply = match watchers {
-            [only] => self.forward.follow(key, Some(*only), time).await,
-            _ if watchers.len() > NAMED_MAX => self.forward.follow(key, None, time).await,
-            _ => self.forward.watched(Acting::ANY_USER, key, (watchers, None), time).await,
-        };
-        let reply = reply.ok()?;
+        let watched = Watched { watchers: (watchers.len() <= NAMED_MAX).then_some(watchers), wanted, view: None };
+        let reply = self.forward.watched(Acting::ANY_USER, key, watched, time).await.ok()?;
         match reply.response() {
             // These refusals depend on the kind alone.
             Response::Refused(refusal) if matches!(refusal.code, Code::UnknownKind | Code::Forbidden) => {
-                let anyone = Readers { anyone: true, ..Readers::default() };
-                Some((Snapshot::Refused(refusal.code, refusal.detail.to_owned()), anyone, None))
+                Some((Snapshot::Refused(refusal.code, refusal.detail.to_owned()), Audience::anyone(), None))
             }
             _ => followed(&reply),
         }
     }
 
-    /// Reads an entity in a held view: its shown fields and their readers if there are `watchers`, and otherwise its whole state.
+    /// Reads an entity in a held view: its shown fields and their audience if there are `watchers`, and otherwise its whole state.
     /// `None` if the read should be repeated in another view.
     pub(super) async fn in_view(
         &self,
         key: &EntityKey,
         watchers: Option<&[&str]>,
+        wanted: &[Additions],
         view: ViewId,
-    ) -> Option<(Snapshot, Readers)> {
+    ) -> Option<(Snapshot, Audience)> {
         let _turn = self.turn(key).await;
         let acting = if watchers.is_some() { Acting::ANY_USER } else { Acting::Trusted };
-        let asked = (watchers.unwrap_or_default(), Some(view));
+        let asked = Watched { watchers: Some(watchers.unwrap_or_default()), wanted, view: Some(view) };
         let reply = self.forward.watched(acting, key, asked, self.forward.time(READ_TIME)).await.ok()?;
         match reply.response() {
             Response::Refused(refusal) if refusal.code != Code::Overloaded && refusal.detail != VIEW_LOST => {
-                Some((Snapshot::Refused(refusal.code, refusal.detail.to_owned()), Readers::default()))
+                Some((Snapshot::Refused(refusal.code, refusal.detail.to_owned()), Audience::default()))
             }
-            _ => followed(&reply).map(|(snapshot, readers, _)| (snapshot, readers)),
+            _ => followed(&reply).map(|(snapshot, audience, _)| (snapshot, audience)),
         }
     }
 
@@ -211,12 +212,15 @@ impl<N: Nodes> Reader<N> {
     }
 }
 
-/// The content of a form of [`Response::Followed`], its readers and its ancestry.
-fn followed(reply: &Reply) -> Option<(Snapshot, Readers, Option<u64>)> {
-    let (history, Followed { version, content, readers }, joint, ancestry) = match reply.response() {
-        Response::Followed(followed) => (None, followed, Vec::new(), None),
-        Response::FollowedIn(history, followed) => (Some(history), followed, Vec::new(), None),
-        Response::FollowedWith { history, followed, joint, ancestry } => (history, followed, joint, ancestry),
+/// The content of a form of [`Response::Followed`], its audience and its ancestry.
+fn followed(reply: &Reply) -> Option<(Snapshot, Audience, Option<u64>)> {
+    let (history, Followed { version, content, readers }, joint, ancestry, added) = match reply.response() {
+        Response::Followed(followed) => (None, followed, Vec::new(), None, None),
+        Response::FollowedIn(history, followed) => (Some(history), followed, Vec::new(), None, None),
+        Response::FollowedWith { history, followed, joint, ancestry } => (history, followed, joint, ancestry, None),
+        Response::FollowedByReader { history, followed, joint, ancestry, added } => {
+            (history, followed, joint, ancestry, Some(added))
+        }
         _ => return None,
     };
     let snapshot = match content {
@@ -225,5 +229,6 @@ fn followed(reply: &Reply) -> Option<(Snapshot, Readers, Option<u64>)> {
         Content::Nothing => Snapshot::Deleted(Tag { version, history }),
         Content::Unreadable => Snapshot::Refused(Code::Internal, "the entity's history cannot be read".to_owned()),
     };
-    Some((snapshot, Readers { joint, ..readers }, ancestry))
+    let added = added.map_or_else(Added::default, |added| *added);
+    Some((snapshot, Audience::new(Readers { joint, ..readers }, added), ancestry))
 }

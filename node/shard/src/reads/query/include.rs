@@ -89,12 +89,12 @@ fn relative(
         if !readers.names_own_field() || grounds.is_current(states.reader, registry, key, state_version) {
             grounds.own = Some(json.clone());
         }
-        let may_read = match grounds.admit(readers, user, key) {
+        let judged = match grounds.judge(access, user, key) {
             // Like any relative that cannot be read, it does not hold up the page.
-            Err(reader::Error::MigrationFailed(_)) => false,
-            may_read => may_read.map_err(Error::Unmigrated)?,
+            Err(reader::Error::MigrationFailed(_)) => None,
+            judged => judged.map_err(Error::Unmigrated)?,
         };
-        shown = may_read.then(|| access.shown_at(state_version).state(&json));
+        shown = judged.map(|additions| access.state_for(additions, &json, state_version));
     }
     let text = |json: Bytes| String::from_utf8(json.into()).ok();
     let (whole, shown) = (reference.wants_whole.then_some(json).and_then(text), shown.and_then(text));

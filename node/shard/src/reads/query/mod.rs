@@ -68,6 +68,9 @@ pub enum Error {
     OpenArray(String),
     #[error("{NO_READER_BELOW}")]
     NoReader,
+    /// The user may read all rows, but not some field of the index.
+    #[error("{0}")]
+    HiddenField(String),
     #[error(
         "one entity refers to more than {0} bytes of states; include fewer fields, or read those entities by their ids"
     )]
@@ -127,7 +130,7 @@ impl Query {
             let fresh_at = (*consistency == Consistency::Stale).then(|| reader.fresh_at());
             let warrant = match consistency {
                 // The usual case needs no timer.
-                Consistency::Linearizable => reader.lease().ok(),
+                Consistency::Linearizable => reader.lease().or_else(|_| reader.caretaker_lease()).ok(),
                 _ => {
                     let warrant = reader.warrant(*consistency, self.patience);
                     reader.shard.seams.spawner.timeout(self.patience, warrant).await?.ok()
@@ -298,8 +301,10 @@ fn check_reader(user: &EndUser, kind: &str, reader: &Reader, view: &View, until:
     user.take_rules(&registry, kind);
     let grounds =
         States::new(reader, view, until).of_ancestors(Some(ancestor.clone()), &registry, user.access.readers())?;
-    let may_read = user.may_read_range(grounds.ok_or(Error::Late)?).map_err(Error::Unmigrated)?;
-    if may_read { Ok(()) } else { Err(Error::NoReader) }
+    let grounds = grounds.ok_or(Error::Late)?;
+    let hidden = user.hidden_field(&grounds);
+    let may_read = user.may_read_range(grounds).map_err(Error::Unmigrated)?;
+    if may_read { Ok(()) } else { Err(hidden.map_or(Error::NoReader, Error::HiddenField)) }
 }
 
 /// Tells operators of an entity that an answer lacks. The caller gets only a count, and may be an end user.

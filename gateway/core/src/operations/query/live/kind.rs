@@ -113,10 +113,14 @@ impl Interest {
         self.kind.has_range.notify_one();
     }
 
-    /// To be called once the read has shown to which entities the page refers. A change of a new one may already have been
-    /// reported, so the query then runs again.
-    pub(in crate::operations::query) fn refer_to(&self, ancestor: Option<EntityKey>, referred: &BTreeSet<EntityKey>) {
-        let relatives = Relative::all(ancestor, referred);
+    /// To be called once the read has shown to which entities the page refers, and on which ancestors it depends. A change of a
+    /// new one may already have been reported, so the query then runs again.
+    pub(in crate::operations::query) fn refer_to(
+        &self,
+        ancestors: BTreeSet<EntityKey>,
+        referred: &BTreeSet<EntityKey>,
+    ) {
+        let relatives = Relative::all(ancestors, referred);
         let mut queries = self.kind.queries.lock();
         if queries.relatives.replace(self.number, relatives)
             && let Some(due) = queries.due.get(&self.number)

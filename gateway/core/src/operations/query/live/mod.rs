@@ -26,6 +26,7 @@ use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_shared::auth::Principal;
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::message::Consistency;
 use berth_shared::seam::{BootInstant, Seams};
@@ -44,6 +45,7 @@ use self::frames::Families;
 use self::kind::Kinds;
 use self::shared::Table;
 use self::subscription::Subscription;
+use self::viewer::Viewer;
 use super::plan::Question;
 use super::{Answer, Caller, Condition, FoundPage, Queries, QueryRequest, Request, Totals, TotalsRequest};
 use crate::nodes::Nodes;
@@ -103,6 +105,11 @@ trait Shareable: Request + Clone + Eq + Hash {
     fn kind(&self) -> &str;
     fn conditions(&self) -> &[Condition];
     fn consistency(&mut self) -> &mut Consistency;
+
+    /// True if the answer lists entities.
+    fn has_rows(&self) -> bool {
+        false
+    }
 
     /// True if the answer has entities of other kinds.
     fn has_references(&self) -> bool {
@@ -211,6 +218,11 @@ impl<N: Nodes> LiveQueries<N> {
         move || (pages.lock().len() + totals.lock().len() + framed()) as f64
     }
 
+    /// See [`Viewer::all_of`].
+    fn viewers(&self, principal: &Principal, request: &impl Shareable) -> Vec<Viewer> {
+        Viewer::all_of(principal, request, self.queries.forward.differs_by_reader(request.kind()))
+    }
+
     /// Holds back a query that is not urgent while enough others of its sort run or wait, unless it becomes urgent meanwhile.
     async fn let_urgent_ones_pass(&self, due: &Due) -> Option<SemaphorePermit<'_>> {
         tokio::select! {
@@ -230,6 +242,10 @@ impl<N> fmt::Debug for LiveQueries<N> {
 impl Shareable for QueryRequest {
     fn table<N>(all: &LiveQueries<N>) -> &Table<Self> {
         &all.pages
+    }
+
+    fn has_rows(&self) -> bool {
+        true
     }
 
     fn has_references(&self) -> bool {

@@ -23,12 +23,15 @@ pub(super) enum Relative {
 }
 
 impl Relative {
-    /// The relatives of a query that stays below `ancestor`, and has included or looked for `referred`.
-    pub(super) fn all(ancestor: Option<EntityKey>, referred: &BTreeSet<EntityKey>) -> BTreeSet<Self> {
+    /// The relatives of a query that stays below `ancestors`, and has included or looked for `referred`.
+    pub(super) fn all(
+        ancestors: impl IntoIterator<Item = EntityKey>,
+        referred: &BTreeSet<EntityKey>,
+    ) -> BTreeSet<Self> {
         let bytes = |key: &EntityKey| key.as_str().as_bytes().to_vec();
-        let above =
-            std::iter::successors(ancestor, EntityKey::parent).chain(referred.iter().flat_map(EntityKey::ancestors));
+        let above = ancestors.into_iter().flat_map(|nearest| std::iter::successors(Some(nearest), EntityKey::parent));
         above
+            .chain(referred.iter().flat_map(EntityKey::ancestors))
             .map(|key| Self::Ancestor(bytes(&key)))
             .chain(referred.iter().map(|key| Self::Referred(bytes(key))))
             .collect()

@@ -46,7 +46,7 @@ impl<N: Nodes, R: Shareable> Subscription<N, R> {
         let replicas = Replicas::take_from(&mut request, caller.session);
         Self {
             live: live.clone(),
-            viewers: Viewer::all_of(caller.principal, &request),
+            viewers: live.viewers(caller.principal, &request),
             request: Arc::new(request),
             principal: caller.principal.clone(),
             time: caller.time,

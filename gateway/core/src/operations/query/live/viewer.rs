@@ -1,8 +1,8 @@
 //! Decides on whose behalf a live query runs, and so with whom it is shared. Pure.
 //!
-//! Nodes allow or refuse a user's query as a whole, and show the same fields to all users of a kind. So users can share a query
-//! that nodes answer for an anonymous caller. The members of a family share a query too, if nodes check each of them at each run.
-//! Any other query of a user is shared only by that user's own streams.
+//! Nodes allow or refuse a user's query as a whole. So users can share a query that nodes answer for an anonymous caller. The
+//! members of a family share a query too, if nodes check each of them at each run. Any other query of a user is shared only by that
+//! user's own streams. That includes the pages of a kind whose rules add fields, which nodes refuse to share.
 //! Included relatives are shown one by one, so a query with them is shared only by callers with the same [`Rights`].
 
 use std::sync::Arc;
@@ -44,8 +44,9 @@ impl Rights {
 }
 
 impl Viewer {
-    /// The viewers that `principal` may be, in the order in which they are tried. Never empty.
-    pub(super) fn all_of(principal: &Principal, request: &impl Shareable) -> Vec<Self> {
+    /// The viewers that `principal` may be, in the order in which they are tried. Never empty. `differs_by_reader` is true if
+    /// the kind's rules are known to add fields.
+    pub(super) fn all_of(principal: &Principal, request: &impl Shareable, differs_by_reader: bool) -> Vec<Self> {
         let (kind, conditions) = (request.kind(), request.conditions());
         let allows = |role| principal.grants.allow(role, Target::Kind(kind));
         if !allows(Role::Use) {
@@ -53,7 +54,8 @@ impl Viewer {
         }
         // A query that names its user may use an index that only that user may use.
         let name = principal.name.clone();
-        let is_personal = !name.is_empty() && conditions.iter().any(|condition| condition.value.contains(&*name));
+        let names_user = !name.is_empty() && conditions.iter().any(|condition| condition.value.contains(&*name));
+        let is_personal = names_user || (differs_by_reader && request.has_rows());
         let is_member = !name.is_empty() && !is_personal && !request.has_references() && request.family().is_some();
         let own = Self::User { name, claims: principal.claims.as_json().to_owned() };
         let viewers = [
@@ -74,7 +76,7 @@ impl Viewer {
     pub(super) fn acting<'a>(&self, principal: &'a Principal) -> Acting<'a> {
         match self {
             Self::Trusted => Acting::Trusted,
-            Self::Anyone => Acting::ANY_USER,
+            Self::Anyone => Acting::ALL_USERS,
             Self::Members | Self::User { .. } => Acting::user(principal),
         }
     }

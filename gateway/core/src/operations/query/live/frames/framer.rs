@@ -92,7 +92,8 @@ impl<N: Nodes> Framer<N> {
             Framed::Page(request) => (None, (None, Some(live.limits.enter_live_query(principal, request).ok()?))),
             Framed::Totals(request) => (None, (None, Some(live.limits.enter_live_query(principal, request).ok()?))),
         };
-        let (topic, seat) = Topic::join(Name::of(framed, principal, time), principal, &self.following.family, live)?;
+        let (topic, seat) =
+            Topic::join(Name::of(framed, principal, time, live), principal, &self.following.family, live)?;
         let (ticket, mut state) = (self.following.family.ask(), self.state.lock());
         let watch =
             Watch { topic, seat, ticket, claimed, reading: Mutex::default(), shown: Mutex::default(), _held: held };
@@ -186,7 +187,7 @@ impl<N: Nodes> Framer<N> {
         let mut frame = Frame { ticket, ..Frame::default() };
         for ((number, watch), outcome) in watches.iter().zip(outcomes) {
             match (watch.content(outcome), outcome) {
-                (Some(kept), _) => frame.contents.extend(watch.show(&kept).then_some((*number, kept))),
+                (Some(kept), _) => frame.contents.extend(watch.show(&kept, outcome).then_some((*number, kept))),
                 (None, Outcome::NotReady(cause)) => frame.leaving.push((*number, Some(cause.clone()))),
                 (None, _) => frame.leaving.push((*number, None)),
             }
@@ -237,7 +238,11 @@ impl<N: Nodes> Framer<N> {
 impl Watch {
     /// What the watch's user may see of an outcome. `None` if the watch must leave.
     fn content(&self, outcome: &Outcome) -> Option<Arc<Kept>> {
-        let Outcome::Read(kept, admitted) = outcome else { return None };
+        let (kept, admitted) = match outcome {
+            Outcome::Read(kept, admitted) => (kept, admitted),
+            Outcome::ByReader(contents) => return contents.get(&self.seat.as_ref()?.number).cloned(),
+            Outcome::Retry | Outcome::NotReady(_) | Outcome::Unfit => return None,
+        };
         let is_refused =
             self.seat.as_ref().zip(admitted.as_ref()).is_some_and(|(seat, all)| !all.contains(&seat.number));
         match &kept.content {
@@ -250,11 +255,12 @@ impl Watch {
         }
     }
 
-    /// Notes the watch's content, and returns whether the client lacks it.
-    fn show(&self, kept: &Arc<Kept>) -> bool {
+    /// Notes the watch's content, and returns whether the client lacks it. If rules add fields, a version does not tell that.
+    fn show(&self, kept: &Arc<Kept>, outcome: &Outcome) -> bool {
+        let claimed = self.claimed.filter(|_| !matches!(outcome, Outcome::ByReader(_)));
         match (self.shown.lock().replace(kept.clone()), &kept.content) {
             (Some(before), content) => !Arc::ptr_eq(&before, kept) && before.content != *content,
-            (None, Content::Entity(_, snapshot)) => !self.claimed.is_some_and(|version| snapshot.is_at(version)),
+            (None, Content::Entity(_, snapshot)) => !claimed.is_some_and(|version| snapshot.is_at(version)),
             (None, _) => true,
         }
     }

@@ -41,6 +41,8 @@ pub(super) struct Found {
 pub(super) enum Outcome {
     /// With the members who may have it, if the topic has members.
     Read(Arc<Kept>, Option<Admitted>),
+    /// An entity whose rules add fields, with the content for each member's seat.
+    ByReader(BTreeMap<u64, Arc<Kept>>),
     /// The view is lost, or its owner has not answered.
     Retry,
     /// The query's index is being built, or its entities are being migrated.

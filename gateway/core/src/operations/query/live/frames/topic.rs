@@ -1,12 +1,13 @@
 //! An entity, a query or totals that the equal watches of a family share, and how it is read in a view.
 
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use berth_shared::auth::Principal;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::protocol::access::User;
 use berth_shared::protocol::views::ViewId;
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::BootInstant;
@@ -26,7 +27,7 @@ use crate::forward::Acting;
 use crate::nodes::Nodes;
 use crate::operations::problem::ProblemCode;
 use crate::operations::query::{LiveQueries, QueryRequest, TotalsRequest};
-use crate::operations::watch::EntityPlace;
+use crate::operations::watch::{Audience, EntityPlace, Snapshot};
 
 /// A query that takes longer leaves the frames, so that it does not hold up the other watches.
 const SLOW: TimeLimit = TimeLimit::from_secs(1).plus_trips(4);
@@ -62,13 +63,13 @@ struct Read<N> {
 }
 
 impl Name {
-    pub(super) fn of(framed: Framed, principal: &Principal, time: Duration) -> Self {
+    pub(super) fn of<N: Nodes>(framed: Framed, principal: &Principal, time: Duration, live: &LiveQueries<N>) -> Self {
         match framed {
             Framed::Entity(target) => {
                 Self::Entity { is_for_users: Acting::reading(principal, &target.key).is_checked(), key: target.key }
             }
-            Framed::Page(request) => Self::Page(key_of(request, principal, time)),
-            Framed::Totals(request) => Self::Totals(key_of(request, principal, time)),
+            Framed::Page(request) => Self::Page(key_of(request, principal, time, live)),
+            Framed::Totals(request) => Self::Totals(key_of(request, principal, time, live)),
         }
     }
 
@@ -154,19 +155,71 @@ impl Topic {
 
 impl<N: Nodes> Read<N> {
     async fn entity(&self, key: &EntityKey, is_for_users: bool) -> (Found, Option<Footprint>) {
-        let (watches, rests_until) = (&self.live.watches, self.now() + ENTITY_INTERVAL_MIN);
+        let rests_until = self.now() + ENTITY_INTERVAL_MIN;
         let names: Vec<_> = self.members.iter().map(|(_, member)| &*member.name).collect();
-        let read = watches.read_in_view(key, is_for_users.then_some(&names[..]), self.view.id).await;
-        let Some((snapshot, readers)) = read else { return (Found { outcome: Outcome::Retry, rests_until }, None) };
-        let Some((snapshot, room)) = watches.keep(snapshot) else {
-            return (Found { outcome: Outcome::Unfit, rests_until }, None);
+        let read = self.live.watches.read_in_view(key, is_for_users.then_some(&names[..]), &[], self.view.id).await;
+        let outcome = match read {
+            None => Outcome::Retry,
+            Some((snapshot, audience)) if audience.differs_by_reader() => {
+                Box::pin(self.entity_by_reader(key, &names, snapshot, audience)).await
+            }
+            Some((snapshot, audience)) => {
+                let admitted = self.members.iter().filter(|(_, member)| audience.judge(member, key).is_some());
+                let admitted = is_for_users.then(|| admitted.map(|(seat, _)| *seat).collect());
+                self.keep(key, snapshot).map_or(Outcome::Unfit, |kept| Outcome::Read(kept, admitted))
+            }
         };
-        let may_read = |it: &Principal| readers.include(User { principal: &it.name, claims: &it.claims }, key.id());
-        let admitted = self.members.iter().filter(|(_, member)| may_read(member)).map(|(seat, _)| *seat);
-        let kept = Arc::new(Kept { content: Content::Entity(key.clone(), snapshot), _room: Some(room) });
-        let outcome = Outcome::Read(kept, is_for_users.then(|| admitted.collect()));
+
         let ancestors = key.ancestors().filter(|_| is_for_users).collect();
-        (Found { outcome, rests_until }, Some(Footprint::Entity(key.clone(), ancestors)))
+        let is_read = matches!(outcome, Outcome::Read(..) | Outcome::ByReader(_));
+        (Found { outcome, rests_until }, is_read.then(|| Footprint::Entity(key.clone(), ancestors)))
+    }
+
+    /// Continues the read of an entity whose rules add fields, until it has the state for each member.
+    async fn entity_by_reader(
+        &self,
+        key: &EntityKey,
+        names: &[&str],
+        mut snapshot: Snapshot,
+        mut audience: Audience,
+    ) -> Outcome {
+        let mut contents = BTreeMap::new();
+        // Each further read serves at least one member, unless a deployment comes between.
+        for _ in 0..=self.members.len() {
+            if matches!(snapshot, Snapshot::Refused(..)) {
+                return Outcome::Unfit;
+            }
+            let mut shared = BTreeMap::new();
+            let mut wanted = BTreeSet::new();
+            for (seat, member) in &self.members {
+                let Entry::Vacant(content) = contents.entry(*seat) else { continue };
+                let judged = audience.judge(member, key);
+                match (shared.entry(judged), audience.seen(judged, &snapshot)) {
+                    (_, None) => wanted.extend(judged),
+                    (Entry::Occupied(kept), _) => _ = content.insert(Arc::clone(kept.get())),
+                    (Entry::Vacant(place), Some(seen)) => {
+                        let Some(kept) = self.keep(key, seen) else { return Outcome::Unfit };
+                        content.insert(Arc::clone(place.insert(kept)));
+                    }
+                }
+            }
+            if wanted.is_empty() {
+                return Outcome::ByReader(contents);
+            }
+
+            let wanted = Vec::from_iter(wanted);
+            let Some(read) = self.live.watches.read_in_view(key, Some(names), &wanted, self.view.id).await else {
+                break;
+            };
+            (snapshot, audience) = read;
+        }
+        Outcome::Retry
+    }
+
+    /// `None` for a refusal, and if the gateway has no room for the state.
+    fn keep(&self, key: &EntityKey, snapshot: Snapshot) -> Option<Arc<Kept>> {
+        let (snapshot, room) = self.live.watches.keep(snapshot)?;
+        Some(Arc::new(Kept { content: Content::Entity(key.clone(), snapshot), _room: Some(room) }))
     }
 
     async fn query<R: Shareable>(
@@ -229,7 +282,7 @@ impl<N: Nodes> Read<N> {
 }
 
 /// A watch whose first viewer is refused leaves the frames, and its stream tries the others.
-fn key_of<R: Shareable>(request: R, principal: &Principal, time: Duration) -> Key<R> {
-    let viewer = Viewer::all_of(principal, &request).into_iter().find(|viewer| *viewer != Viewer::Anyone);
+fn key_of<N: Nodes, R: Shareable>(request: R, principal: &Principal, time: Duration, live: &LiveQueries<N>) -> Key<R> {
+    let viewer = live.viewers(principal, &request).into_iter().find(|viewer| *viewer != Viewer::Anyone);
     Key::new(Arc::new(request), viewer.unwrap_or(Viewer::Anyone), principal, time)
 }
