@@ -35,7 +35,7 @@ export const allow = {
 
 /**
  * Gives a rule the method `shows`, which is no part of its JSON.
- * @type {(data: { action: string, shows?: object }) => object}
+ * @type {(data: { action: string, who: unknown, commands?: unknown }) => object}
  */
 function rule(data) {
   return Object.defineProperty(data, "shows", { value: (/** @type {any} */ added) => showing(data, added) });
