@@ -64,6 +64,7 @@ impl Entity for Room {
         Allow::run(&["open"], New),
         Allow::run(&["invite"], In("members")),
         Allow::read(In("members")),
+        Allow::read(Claim("roles", "moderator")).shows_state(&["code"]).shows_events(&["opened"]),
         Allow::delete(In("owner")),
         Allow::delete(Claim("roles", "moderator")),
     ];
