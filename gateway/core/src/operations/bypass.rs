@@ -47,8 +47,12 @@ async fn kinds_with_rules<N: Nodes>(forward: &Forward<N>) -> Option<Vec<String>>
 async fn follow<N: Nodes>(known: KindsWithRules, forward: Weak<Forward<N>>, spawner: Spawner) {
     while let Some(forward) = forward.upgrade() {
         let mut deployments = forward.deployments();
-        if let Some(names) = kinds_with_rules(&forward).await {
-            known.set(names.into_iter().collect());
+        // A removed kind has lost its rules, and must stay closed. It is asked for last, so that a removal between the two
+        // requests leaves no gap.
+        if let Some(names) = kinds_with_rules(&forward).await
+            && let Some(removed) = kinds::removed_names(&forward, DEADLINE_DEFAULT).await
+        {
+            known.set(names.into_iter().chain(removed).collect());
         }
         drop(forward);
         _ = spawner.timeout(FOLLOW_INTERVAL, deployments.changed()).await;

@@ -164,6 +164,9 @@ pub(super) fn description(name: &str, definition: &Definition) -> Value {
     if !definition.erasing.is_empty() {
         description["erasing"] = json!(definition.erasing);
     }
+    if definition.is_removed {
+        description["removed"] = json!(true);
+    }
     add_signals(&mut description, definition, libraries::unmarked);
     description
 }
