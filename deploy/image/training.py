@@ -20,6 +20,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "loadtests"))
 from chaos import wire
 from harness import Cluster, Node, Shape, Stuck, ask, until
 from harness.cluster import worker_statuses
+from harness.scripts import marked
 
 MIX = Path(__file__).with_name("training.toml")
 IDS = 200
@@ -103,7 +104,7 @@ def deploy(cluster: Cluster, modules: dict[str, str]) -> None:
     """A new cluster refuses a deployment until it has committed its version."""
 
     def is_served() -> bool:
-        answer = ask(cluster.gateway.admin, "PUT", "/v1/deployment", {"modules": modules})
+        answer = ask(cluster.gateway.admin, "PUT", "/v1/deployment", {"modules": marked(modules)})
         if 400 <= answer.status < 500:
             raise Error(f"the scripts cannot be deployed: {answer.json()}")
         return answer.status == 200 and bool(answer.json()["complete"])

@@ -1,7 +1,6 @@
 """Commands that cost their owner much and their sender little, so that a small machine can overload a cluster. None is sent again."""
 
 import itertools
-import json
 import tempfile
 import threading
 import time
@@ -9,9 +8,10 @@ from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from pathlib import Path
 from typing import NamedTuple
 
-from .release import Release, require
+from .release import Release, require, run
 
 ENTITIES = 600
 # Enough for all commands that wait in an overloaded cluster.
@@ -46,10 +46,11 @@ class Answer(NamedTuple):
 
 
 def install_with_jobs(release: Release, *values: str) -> None:
-    with tempfile.NamedTemporaryFile("w", suffix=".json") as file:
-        json.dump({"modules": {"job.js": KIND}}, file)
-        file.flush()
-        Release(release.options, [*release.arguments, f"--set-file=kinds.file={file.name}"]).install_anew("scripts.enabled=true", *values)
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, "job.js").write_text(KIND)
+        run(release.options.berth, "deploy", folder, "--out", f"{folder}/kinds.json")
+        with_kinds = Release(release.options, [*release.arguments, f"--set-file=kinds.file={folder}/kinds.json"])
+        with_kinds.install_anew("scripts.enabled=true", *values)
 
 
 class Demand:

@@ -19,6 +19,7 @@ from chaos.distance import Regions
 from harness import Cluster, Gateway, Node, Shape, ask, until
 from harness.client import Address
 from harness.cluster import Member
+from harness.scripts import marked
 
 ENTITIES = 2000
 SYNC_SECONDS = 0.001
@@ -172,7 +173,7 @@ class Rig(Cluster):
 
     def _deploy(self) -> bool:
         kinds = Path(__file__).parent / self.setup.kinds_file
-        modules = {"kinds.js": kinds.read_text(), "cost.js": f"export const steps = {self.setup.steps};"}
+        modules = marked({"kinds.js": kinds.read_text(), "cost.js": f"export const steps = {self.setup.steps};"})
         answer = ask(self.gateway.admin, "PUT", "/v1/deployment", {"modules": modules}, {"authorization": f"Bearer {self._admin_key}"})
         if answer.status not in (0, 200, 503):
             raise RuntimeError(f"the deployment is refused: {answer.body!r}")

@@ -14,6 +14,7 @@ import pytest
 from changes.names import COURSES
 from changes.plan import CHANGES
 from harness import Client, Cluster, Shape, until
+from harness.scripts import marked
 
 HERE = Path(__file__).parent
 RELEASES = sorted({release for course in COURSES.values() for release in course} - {"first"})
@@ -85,7 +86,7 @@ def admin(programs, place):
     settings |= {"BERTH_ARCHIVE__URL": str(place / "archive"), "BERTH_ARCHIVE__INTERVAL": "1s"}
     with Cluster(Shape(programs, nodes=1, shards=1, node_settings=settings), place) as cluster:
         admin = Client(cluster.gateway.admin)
-        until("the kinds are accepted", lambda: admin.call("PUT", "/v1/deployment", {"modules": modules()})[0] == 200)
+        until("the kinds are accepted", lambda: admin.call("PUT", "/v1/deployment", {"modules": marked(modules())})[0] == 200)
         until("the node has the kinds", lambda: cluster.view("/v1/deployment")["complete"])
         fill(cluster)
         until("all is archived", lambda: "script: 2 entities" in rehearse(programs, place, None).stdout)
@@ -102,7 +103,7 @@ def test_trial_and_rehearsal_agree(programs, place, admin, change):
             if found := re.search(words, finding["text"]):
                 rehearsed[finding["kind"], harm, found["at"]].add(f"{finding['kind']}/{finding['id']}")
 
-    status, answer = admin.call("PUT", "/v1/deployment", {"modules": modules(change), "dryRun": True})
+    status, answer = admin.call("PUT", "/v1/deployment", {"modules": marked(modules(change)), "dryRun": True})
     assert status == 200, answer
     tried = {}
     for line in answer["changes"]:

@@ -23,6 +23,10 @@ export const programs = resolve(process.env.BERTH_PROGRAMS ?? join(root, "target
 /** True for full sizes, and for time limits by the wall clock. */
 export const full = process.env.BERTH_FULL === "1";
 
+/** A body for `PUT /v1/deployment`. It has the mark of `berth deploy` but no guards, so the modules must hold no values. */
+export const deploymentOf = (modules) =>
+  JSON.stringify({ modules: { ...modules, "berth.strict.js": 'import "berth/strict"; // With all guards.\n' } });
+
 /** Only a failing test waits this long. */
 const PATIENCE_MS = 60_000;
 const LOG_CHARACTERS_MAX = 20_000;

@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { offScreen, violationsOf } from "./accessibility.js";
-import { launch, openPage, programs, root, startBerth, until } from "./harness.js";
+import { deploymentOf, launch, openPage, programs, root, startBerth, until } from "./harness.js";
 
 const TSC = fileURLToPath(new URL("node_modules/.bin/tsc", import.meta.url));
 
@@ -66,7 +66,7 @@ test("the console asks for consent to a rollback that removes events", async (co
       const none = t.object({});
       kind({ name: "bell", state: none, initial: {}, retention: { last: ${last} }, commands: { ring: none }, events: { rung: none },
         decide: { ring: () => ({ events: [{ type: "rung" }] }) }, evolve: { rung: (state) => state } });`;
-    const body = JSON.stringify({ modules: { "bell.js": source } });
+    const body = deploymentOf({ "bell.js": source });
     await until("the deployment", async () => (await fetch(`${admin}/v1/deployment`, { method: "PUT", headers, body })).ok);
   }
   await until("an entity", async () => (await fetch(`${url}/v1/entities/bell/a/ring`, { method: "POST", headers, body: "{}" })).ok);

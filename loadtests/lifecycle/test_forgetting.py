@@ -20,6 +20,7 @@ import pytest
 
 from chaos import shim
 from harness import Client, Cluster, Process, Shape, ask, metric, until
+from harness.scripts import marked
 
 PERIOD = 60
 SETTINGS = {"BERTH_SCRIPTS__ENABLED": "true", "BERTH_SCRIPTS__TIME_MAX": "5s", "BERTH_FEED__KINDS": "*"}
@@ -131,7 +132,7 @@ class Sessions(Cluster):
         super().__init__(shape, place)
 
     def offer(self, kinds, **options):
-        return Client(self.gateway.admin).call("PUT", "/v1/deployment", {"modules": {"kinds.js": DEFINE + kinds}, **options})
+        return Client(self.gateway.admin).call("PUT", "/v1/deployment", {"modules": marked({"kinds.js": DEFINE + kinds}), **options})
 
     def deploy(self, kinds, **options):
         def attempt():

@@ -12,6 +12,7 @@ import pytest
 
 from calls.provider import Provider
 from harness import Client, Cluster, Process, Shape, ask, metric, shown_id, until
+from harness.scripts import marked
 
 SETTINGS = {"BERTH_SCRIPTS__ENABLED": "true", "BERTH_SCRIPTS__TIME_MAX": "5s", "BERTH_FEED__KINDS": "*"}
 KINDS = """
@@ -76,7 +77,7 @@ define("org.invoice", {
 
 def deploy(cluster, step=1, more=""):
     """The second release counts the events of issues by tens, and has a migration of projects that may fail."""
-    body = {"modules": {"kinds.js": f"const STEP = {step};{KINDS}{more}"}, "accept": ["org.project", "org.issue"]}
+    body = {"modules": marked({"kinds.js": f"const STEP = {step};{KINDS}{more}"}), "accept": ["org.project", "org.issue"]}
     admin = Client(cluster.gateway.admin)
 
     def attempt():

@@ -2,7 +2,7 @@
 
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { launch, openPage, root, startBerth, until } from "../../../loadtests/javascript/harness.js";
+import { deploymentOf, launch, openPage, root, startBerth, until } from "../../../loadtests/javascript/harness.js";
 
 const KIND = `import { kind, reject, t } from "berth";
 const nothing = t.object({}), changed = { events: [{ type: "changed" }] };
@@ -27,7 +27,7 @@ const { url, admin, stop } = await startBerth({ args: ["--scripts"], config });
 const browser = await launch();
 try {
   const headers = { "content-type": "application/json" };
-  const upload = { method: "PUT", headers, body: JSON.stringify({ modules: { "invoice.js": KIND } }) };
+  const upload = { method: "PUT", headers, body: deploymentOf({ "invoice.js": KIND }) };
   await until("the deployment", async () => (await fetch(`${admin}/v1/deployment`, upload)).ok);
   const send = (/** @type {string} */ path) =>
     fetch(`${url}/v1/entities/invoice/${path}`, { method: "POST", headers, body: "{}" });

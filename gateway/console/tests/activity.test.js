@@ -7,7 +7,7 @@ import { createServer } from "node:http";
 import { join } from "node:path";
 import { test } from "node:test";
 import { offScreen, violationsOf } from "../../../loadtests/javascript/accessibility.js";
-import { launch, openPage, programs, startBerth, until } from "../../../loadtests/javascript/harness.js";
+import { deploymentOf, launch, openPage, programs, startBerth, until } from "../../../loadtests/javascript/harness.js";
 import { keyOf, secret, signIn } from "./scenarios.js";
 
 const KIND = `import { kind, t } from "berth";
@@ -36,7 +36,7 @@ test("admins see the decisions of all nodes, and everybody each command's figure
   const upload = {
     method: "PUT",
     headers: headersOf("operator"),
-    body: JSON.stringify({ modules: { "note.js": KIND } }),
+    body: deploymentOf({ "note.js": KIND }),
   };
   await until("the deployment", async () => (await fetch(`${admin}/v1/deployment`, upload)).ok);
   const send = (path, body = {}) =>
@@ -185,7 +185,7 @@ test("a declined payment appears with its status and attempts", async (context) 
   const { url, admin, stop } = await startBerth({ nodes: 1, shards: 1, args: ["--scripts"], config });
   context.after(stop);
   const headers = { "content-type": "application/json" };
-  const upload = { method: "PUT", headers, body: JSON.stringify({ modules: { "order.js": ORDER } }) };
+  const upload = { method: "PUT", headers, body: deploymentOf({ "order.js": ORDER }) };
   await until("the deployment", async () => (await fetch(`${admin}/v1/deployment`, upload)).ok);
   assert.ok((await fetch(`${url}/v1/entities/order/7/pay`, { method: "POST", headers, body: "{}" })).ok);
 

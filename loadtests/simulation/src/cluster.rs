@@ -181,6 +181,7 @@ fn node_config(number: usize, settings: &Settings) -> berth_node::config::Config
     }
     if settings.has_scripts {
         config.scripts.enabled = true;
+        config.scripts.takes_unguarded = true;
         config.scripts.examples = Registry::all_examples().iter().map(|kind| kind.name().to_owned()).collect();
     }
     if settings.balances {

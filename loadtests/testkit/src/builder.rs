@@ -27,6 +27,8 @@ impl TestCluster {
             config.cluster.seeds = (0..count).map(address).collect();
             (config.cluster.shards, config.cluster.expect) = (Some(3), Some(count as u16));
             config.archive.forced_watch_max = Some(std::time::Duration::ZERO);
+            // Tests write their modules by hand.
+            config.scripts.takes_unguarded = true;
             config
         };
         Builder { seed: 1, kinds: Registry::built_in(), nodes: (0..count).map(node).collect(), gateways: Vec::new() }

@@ -18,12 +18,22 @@ pub struct ScriptsConfig {
     pub development: bool,
     /// The example kinds that stay beside the deployed ones.
     pub examples: Vec<String>,
+    /// Accepts new deployments without guards, as release 0.7.0 did. Set by tests and the simulation only.
+    #[serde(skip)]
+    pub takes_unguarded: bool,
 }
 
 impl Default for ScriptsConfig {
     fn default() -> Self {
         let time_max = HumanDuration(Duration::from_millis(500));
-        Self { enabled: false, time_max, lines_max: 20, development: false, examples: Vec::new() }
+        Self {
+            enabled: false,
+            time_max,
+            lines_max: 20,
+            development: false,
+            examples: Vec::new(),
+            takes_unguarded: false,
+        }
     }
 }
 
