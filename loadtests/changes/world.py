@@ -8,6 +8,7 @@ from typing import Any
 
 from changes.plan import Deploy, Split, Step, Update
 from harness import Client, Cluster, Node, Shape, ask, until
+from harness.scripts import marked
 
 SCRIPT = Path(__file__).with_name("kinds.js").read_text()
 # Each role has an API key, which is the role's own name.
@@ -79,10 +80,13 @@ class World(Cluster):
 
     def deploy(self, changes: tuple[str, ...]) -> None:
         release = f"export const changed = {json.dumps(changes)}, hasRetention = {json.dumps(self.has_retention)};"
-        self.upload({"modules": {"kinds.js": SCRIPT, "release.js": release}, "accept": ["script.unique/unique"]})
+        # A replay shows values of hidden events.
+        shown = [f"script.{change}/{subject}" for change in changes for subject in ("state", "untried")]
+        self.upload({"kinds.js": SCRIPT, "release.js": release}, ["script.unique/unique", *shown])
 
-    def upload(self, body: Any) -> Any:
+    def upload(self, modules: dict[str, str], accept: list[str]) -> Any:
         """Returns the changes that the deployment names."""
+        body = {"modules": marked(modules), "accept": accept}
 
         def accepted() -> Any:
             status, answer = self.admin.call("PUT", "/v1/deployment", body)

@@ -4,6 +4,7 @@ from pathlib import Path
 from typing import Any
 
 from harness import Cluster, ask, until
+from harness.scripts import marked
 
 SOURCE = Path(__file__).with_name("tally.js").read_text()
 SETTINGS = {"BERTH_SCRIPTS__ENABLED": "true"}
@@ -14,11 +15,11 @@ def deploy(cluster: Cluster, release: int, state_version: int) -> Any:
     return upload(cluster, {"tally.js": SOURCE, "release.js": f"export const release = {release}, stateVersion = {state_version};"})
 
 
-def upload(cluster: Cluster, modules: dict[str, str]) -> Any:
+def upload(cluster: Cluster, modules: dict[str, str], accept: tuple[str, ...] = ()) -> Any:
     """Deploys any modules."""
 
     def attempt() -> Any:
-        answer = ask(cluster.gateway.admin, "PUT", "/v1/deployment", {"modules": modules})
+        answer = ask(cluster.gateway.admin, "PUT", "/v1/deployment", {"modules": marked(modules), "accept": accept})
         if answer.status not in (0, 200, 503):
             raise RuntimeError(f"the deployment is refused: {answer.body!r}")
         assert answer.status == 200 and answer.json()["complete"], answer.body

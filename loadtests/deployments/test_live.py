@@ -47,7 +47,7 @@ PROMPT_SECONDS = time_limit(10)
 
 
 def deploy(cluster: Cluster, indexes: list[Any], shown: list[str], *rules: str) -> None:
-    upload(cluster, {"task.js": SOURCE % (json.dumps(indexes), json.dumps(shown), ", ".join(rules))})
+    upload(cluster, {"task.js": SOURCE % (json.dumps(indexes), json.dumps(shown), ", ".join(rules))}, ("task/state/note",))
 
 
 def seen(message: Any) -> Any:

@@ -104,7 +104,7 @@ def deploy_all(load: Load, count: int, draw: random.Random) -> int:
         if step == 2 * count // 3:
             until("the split is accepted", lambda: ask(cluster.gateway.admin, "POST", "/v1/cluster/split", SPLIT).status == 200)
         load.releases.append(release)
-        upload(cluster, release.modules())
+        upload(cluster, release.modules(), ("card/state/profile",))
         load.complete = step
         time.sleep(draw.uniform(0, 0.4))
     until("the shards have split", lambda: len(cluster.view("/v1/deployment")["shards"]) == 2 * SHARDS)

@@ -22,7 +22,7 @@ def deploy(cluster, has_watts=False, shown='"on"'):
           state: t.object({{ on: t.boolean(), room: t.string(), {field} }}), initial: {{ on: false, room: "hall", {initial} }},
           decide: {{ toggle: () => ({{ events: [{{ type: "toggled" }}] }}) }}, evolve: {{ toggled(lamp) {{ lamp.on = !lamp.on; }} }},
           access: [allow.read("anyone")], shownState: [{shown}] }});"""
-    upload(cluster, {"lamp.js": source})
+    upload(cluster, {"lamp.js": source}, ("lamp/state/room",))
 
 
 def revalidate(cluster, path, cached, caller=None):

@@ -14,8 +14,11 @@ from typing import Any, Literal, NamedTuple, TypeVar
 from calls.provider import Provider, Reply, Request
 from chaos import shim
 from harness import Client, Cluster, Shape, ask, until
+from harness.scripts import marked
 
 KINDS = Path(__file__).with_name("kinds.js").read_text()
+KINDS_WITH_RULES = ("org", "org.order", "org.order.item", "org.memo")
+NEW_ACCESS = ("read", "run", "delete", "state", "events", "past", "untried")
 USERS = ("member", "guest", "stranger")
 # One step of the clock. No run takes that long, so nothing comes due by itself.
 STEP_SECONDS = 20 * 60
@@ -54,7 +57,7 @@ class Release:
     migration: Literal["broken", "fails-for-funds", "replay"] | None = None
 
     def modules(self) -> dict[str, str]:
-        return {"kinds.js": KINDS, "release.js": f"export default {json.dumps(asdict(self))};"}
+        return marked({"kinds.js": KINDS, "release.js": f"export default {json.dumps(asdict(self))};"})
 
 
 class Service(Provider):
@@ -130,6 +133,8 @@ class World(Cluster):
     def deploy(self, release: Release, accept: tuple[str, ...] = ()) -> None:
         """Deploys a release. Berth takes it as a rollback if it has served before."""
         removed = ["org.order", "org.order.item"] if self.release.has_orders and not release.has_orders else []
+        # Rules and kinds come back, and a replay computes the shown notes anew.
+        accept += tuple(f"{kind}/{subject}" for kind in KINDS_WITH_RULES for subject in NEW_ACCESS)
 
         def attempt() -> Any:
             status, answer = self.admin("PUT", "/v1/deployment", {"modules": release.modules(), "remove": removed, "accept": accept})

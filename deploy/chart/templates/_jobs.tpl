@@ -33,14 +33,15 @@ spec:
 
 {{/*
 Takes {where, entries, subject, name}. The options --accept for a Job, as JSON. Values outlive the release that they were meant for, so
-each entry ends with a hash of its subject, and counts only for that one. `name` describes the subject to the user.
+each entry ends with a hash of its subject, and counts only for that one. The cluster remembers the entries of each deployment,
+so that they do not count again when its file returns. `name` describes the subject to the user.
 */}}
 {{- define "berth.acceptOptions" -}}
 {{- $suffix := print "@" (sha256sum .subject | trunc 12) -}}
 {{- $words := list -}}
 {{- range .entries -}}
 {{- if hasSuffix $suffix . -}}
-{{- $words = append $words (print "--accept=" (trimSuffix $suffix .)) -}}
+{{- $words = append $words (print "--accept=" .) -}}
 {{- else if not (regexMatch "@[0-9a-f]{12}$" .) -}}
 {{- fail (printf "%s: %q does not say which release it is meant for, and would let later ones pass too. To accept it for %s, write %q. Otherwise remove it" $.where . $.name (print . $suffix)) -}}
 {{- end -}}

@@ -86,7 +86,7 @@ def the_rehearsal_has_the_nodes_settings(helm: str) -> None:
     deployment = Deployment(helm, given)
     container = deployment.container
     assert deployment.option("rehearse") == ["s3://backups/berth"] and "--read-unencrypted" in container["args"]
-    assert deployment.option("accept") == ["note/state/$$(a)"]
+    assert deployment.option("accept") == [accepted("note/state/$$(a)", FILE)]
     assert [deployment.read(*deployment.option(name)) for name in ("key-file", "old-key-file")] == ["key/archive-key", "old/archive-key"]
     assert tomllib.loads(deployment.read(*deployment.option("config")))["node"] == {
         "indexes": [{"kind": "note", "on": ["$price"], "with": []}],
@@ -101,7 +101,8 @@ def the_rehearsal_has_the_nodes_settings(helm: str) -> None:
 def consent_covers_one_file(helm: str) -> None:
     later = FILE.replace("1", "2")
     kinds = {"accept": [accepted("note", FILE), accepted("order", later)]}
-    assert [Deployment(helm, values(file, kinds=kinds)).option("accept") for file in (FILE, later)] == [["note"], ["order"]]
+    options = [Deployment(helm, values(file, kinds=kinds)).option("accept") for file in (FILE, later)]
+    assert options == [[entry] for entry in kinds["accept"]]
     refused(helm, values(kinds={"accept": ["note"]}), f'write "{accepted("note", FILE)}"')
 
 

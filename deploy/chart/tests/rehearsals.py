@@ -31,7 +31,7 @@ def each_program_gets_its_own_settings(helm: str) -> None:
         assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade" and job["spec"]["backoffLimit"] == 0
         assert (previous["image"], new["image"]) == ("shop:v1", "shop:v2")
         assert previous["args"] == ["--version", "--export-to", "/scratch/previous"]
-        assert new["args"] == ["rehearse", "--against-export=/scratch/previous", "--accept=order/state/card", "--removed=coupon"]
+        assert new["args"] == ["rehearse", "--against-export=/scratch/previous", f"--accept={CARD}", "--removed=coupon"]
         assert {name for name in names(previous) if name.startswith("BERTH_")} == {"BERTH_APP__OLD_KEY"} and "envFrom" not in previous
         assert {"BERTH_APP__NEW_KEY", "BERTH_ARCHIVE__URL", "BERTH_ARCHIVE__KEY_FILE"} <= names(new) and new["envFrom"]
         assert [volume["name"] for volume in pod["volumes"]] == ["copy", "archive", "previous"]

@@ -6,27 +6,12 @@ use berth_shared::schema::Forms;
 use serde_json::Value;
 
 use crate::difference::named;
-use crate::pointer::below;
-
-/// A value that is no object and no array, or the key of a map.
-struct Leaf {
-    /// The pointer with `*` for keys and positions.
-    masked: String,
-    /// The same for `7` and `"7"`.
-    text: String,
-}
-
-/// The leaves of a state by their exact pointers, where that of a key ends with `#`.
-type Leaves = BTreeMap<String, Leaf>;
+use crate::leaves::{self, Leaf, Leaves};
 
 /// The places of values that have left their place and appear in no changed one, each with an example. Without
 /// `counts_replaced`, a value counts only if the new state has nothing at all in such a place.
 pub(crate) fn values([old, new]: [(&Value, &Value); 2], counts_replaced: bool) -> BTreeMap<String, String> {
-    let [old, new] = [old, new].map(|(state, schema)| {
-        let mut leaves = Leaves::new();
-        collect(state, &Forms::new(schema), ("", ""), &mut leaves);
-        leaves
-    });
+    let [old, new] = [old, new].map(|(state, schema)| leaves::of(state, &Forms::new(schema)));
     let is_kept =
         |place: &String, leaf: &Leaf, others: &Leaves| others.get(place).is_some_and(|it| it.text == leaf.text);
     let changed = new.iter().filter(|(place, leaf)| !is_kept(place, leaf, &old));
@@ -35,41 +20,13 @@ pub(crate) fn values([old, new]: [(&Value, &Value); 2], counts_replaced: bool) -
     let filled: BTreeSet<(&str, &str)> = new.values().map(|leaf| (leaf.masked.as_str(), leaf.text.as_str())).collect();
     let places: BTreeSet<&str> = filled.iter().map(|(masked, _)| *masked).collect();
     let mut lost = BTreeMap::new();
-    for (place, Leaf { masked, text }) in old.iter().filter(|(place, leaf)| !is_kept(place, leaf, &new)) {
+    for (place, Leaf { masked, text, .. }) in old.iter().filter(|(place, leaf)| !is_kept(place, leaf, &new)) {
         let is_elsewhere = arrived.contains(&**text) || filled.contains(&(masked, text));
         if !is_elsewhere && (counts_replaced || !places.contains(&**masked)) {
             lost.entry(masked.clone()).or_insert_with(|| format!("{} had {text}", named(place.trim_end_matches('#'))));
         }
     }
     lost
-}
-
-fn collect(value: &Value, schema: &Forms<'_>, (masked, exact): (&str, &str), leaves: &mut Leaves) {
-    let text = match value {
-        Value::Object(members) => {
-            for (name, member) in members {
-                let is_field = schema.declares(name);
-                let (masked, exact) = (below(masked, if is_field { name } else { "*" }), below(exact, name));
-                if !is_field {
-                    leaves.insert(format!("{exact}#"), Leaf { masked: masked.clone(), text: name.clone() });
-                }
-                collect(member, &schema.member(name), (&masked, &exact), leaves);
-            }
-            return;
-        }
-        Value::Array(items) => {
-            let (masked, schema) = (below(masked, "*"), schema.items());
-            for (position, item) in items.iter().enumerate() {
-                collect(item, &schema, (&masked, &format!("{exact}/{position}")), leaves);
-            }
-            return;
-        }
-        Value::Null => return,
-        Value::String(text) if text.is_empty() => return,
-        Value::String(text) => text.clone(),
-        other => other.to_string().trim_end_matches(".0").to_owned(),
-    };
-    leaves.insert(exact.to_owned(), Leaf { masked: masked.to_owned(), text });
 }
 
 #[cfg(test)]

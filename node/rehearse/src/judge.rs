@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 
 use berth_node_entity::erased::{Kind, State};
 use berth_node_entity::script::ScriptKind;
+use berth_node_entity::script::places::new_paths;
 use berth_node_shard::executor::migration_step::{Step, replayable};
 use berth_node_storage::store::{EventsPage, StoredEvent};
 use berth_shared::ids::Version;
-use berth_shared::schema::{Schema, TextType};
+use berth_shared::schema::{Forms, Schema, TextType};
 use serde_json::Value;
 
-use crate::check::exposure::{new_paths, value_at};
+use crate::check::exposure::value_at;
+pub use crate::disclosure::Conversion;
 pub use crate::folding::{Fault, Folded};
 pub use crate::outline::Outline;
 use crate::{difference, dropped};
@@ -67,7 +69,9 @@ pub fn harm(case: &Case<'_>) -> Harm {
         let (old_schema, new_schema) = (before.state_schema(), after.state_schema());
         harm.dropped = dropped::values([(&old, old_schema), (&new, new_schema)], case.counts_replaced);
         harm.has_empty_field = !harm.dropped.is_empty()
-            && new_paths(old_schema, new_schema).iter().any(|path| value_at(&new, path).is_none());
+            && new_paths(Forms::new(old_schema), Forms::new(new_schema))
+                .iter()
+                .any(|path| value_at(&new, path).is_none());
     }
 
     for field in after.unique.iter().flatten() {

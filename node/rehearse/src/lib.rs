@@ -10,6 +10,7 @@
 //! | `outline` | the declarations of a release that can be compared with another's |
 //! | `pages` | reads all entities and events of a store |
 //! | `judge` | says what a release does to one entity, also for the trial of a deployment |
+//! | `disclosure` | finds the hidden values that a migration shows, likewise for both |
 //! | `check` | compares declarations, and walks the histories, timers and messages of each shard |
 //! | `findings` | groups what the checks find, and writes the report |
 //!
@@ -27,6 +28,7 @@ mod command;
 mod copy;
 mod deployed;
 mod difference;
+mod disclosure;
 mod dropped;
 mod error;
 mod findings;
@@ -34,6 +36,7 @@ mod folding;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub mod judge;
+mod leaves;
 mod neighbour;
 mod outline;
 pub mod pages;
@@ -41,6 +44,7 @@ mod pointer;
 mod previous;
 mod progress;
 mod rehearsal;
+mod view;
 
 pub use arguments::{Archive, Arguments, Target};
 pub use check::exposure::new_access;

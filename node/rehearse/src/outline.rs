@@ -17,8 +17,11 @@ pub struct Outline {
     pub(crate) shape: Option<u32>,
     /// As in `/v1/kinds`.
     pub(crate) description: Value,
-    /// The same as end users get it; `null` if the kind has no rules.
+    /// The same as every end user gets it; `null` if the kind has no rules.
     pub(crate) shown: Value,
+    /// The `state` and the `events` that read rules show beyond that, by the rules' users.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) additions: BTreeMap<String, Value>,
     /// True if end users may read only the present state.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) hides_past: bool,
@@ -40,6 +43,9 @@ pub struct Outline {
     /// The time after which deleted entities are forgotten; `None` if they never are.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) forgets_after_seconds: Option<u64>,
+    /// True if a script has `expiresAt`. A kind in Rust does not declare that.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) expires: bool,
 }
 
 impl Outline {
@@ -58,6 +64,7 @@ impl Outline {
         outline.unique = Some(kind.unique().iter().map(|unique| unique.path().to_owned()).collect());
         outline.forgets_after_seconds =
             kind.forget_after().filter(|_| !is_system_kind(kind.name())).map(|time| time.as_secs());
+        outline.expires = kind.script().is_some_and(|script| script.definition().has_expiry());
         match kind.retention() {
             Retention::Forever => {}
             Retention::For(time) => outline.keeps_seconds = Some(time.as_secs()),
@@ -66,7 +73,8 @@ impl Outline {
         let named = kinds.iter().filter_map(|other| other.access()).flat_map(|access| access.ancestor_fields());
         outline.inherited = named.filter(|(of, _)| *of == kind.name()).map(|(_, path)| path.to_string()).collect();
         if let Some(access) = kind.access() {
-            outline.shown = parse(access.description());
+            outline.shown = access.common_description(&outline.description);
+            outline.additions = access.added_descriptions(&outline.description);
             outline.hides_past = !access.shows_past();
             let runners = names(&outline.shown["commands"]).map(|name| (format!("run/{name}"), access.runners(name)));
             let others = [("read", access.readers()), ("delete", access.deleters()), ("signal", access.signallers())];
@@ -92,6 +100,10 @@ impl Outline {
 
     pub(crate) fn state_schema(&self) -> &Value {
         &self.description["state"]
+    }
+
+    pub(crate) fn has_readers(&self) -> bool {
+        self.rules.contains_key("read")
     }
 
     /// The fields of the state whose principals have some right.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::ShardId;
 use berth_shared::views::deployment_view::{DeploymentId, Mistake, Refusal};
 use berth_shared::views::release_view::{Decision, Proposal, Submission, Trial};
@@ -11,7 +12,7 @@ use bytes::Bytes;
 use super::questions::Question;
 use super::{Deployments, review};
 use crate::config::Config;
-use crate::entity::script::{Cause, Change, Deployment, Failure, History, Host, Manifest, RUNTIME, Terms};
+use crate::entity::script::{Cause, Change, Deployment, Failure, History, Host, Manifest, RUNTIME, Terms, is_guarded};
 use crate::entity::{Registry, family};
 use crate::maintenance::tombstones;
 use crate::rehearse;
@@ -26,6 +27,7 @@ struct Case {
     own: Arc<Registry>,
     host: Arc<Host>,
     config: Box<Config>,
+    committed: ClusterVersion,
     now_micros: u64,
 }
 
@@ -45,6 +47,7 @@ impl Deployments {
             own: self.program.own().registry.clone(),
             host,
             config: Box::new(self.config.clone()),
+            committed: self.committed.get(),
             now_micros: self.seams.clock.wall_micros(),
         };
         let (decision, row) = self.seams.spawner.blocking(move || case.decide()).await?;
@@ -69,6 +72,9 @@ impl Case {
         if restores != Some(previous.id.number) {
             check_condition(proposal, previous.id.number)?;
         }
+        if restores.is_none() && !self.config.scripts.takes_unguarded {
+            check_guards(proposal)?;
+        }
         let terms = Terms {
             remove: proposal.remove.clone(),
             stored: stored.clone(),
@@ -82,6 +88,7 @@ impl Case {
         let names = Names { own, earlier: before, stored: stored.as_ref(), wanted: &self.config.scripts.examples };
         manifest.examples = names.examples()?;
         names.check(&manifest)?;
+        check_cluster_version(&manifest, self.committed)?;
         if let Some(Deployment { modules, manifest: before, .. }) = earlier {
             if *modules == proposal.modules
                 && (before.runtime, &before.examples) == (manifest.runtime, &manifest.examples)
@@ -105,14 +112,14 @@ impl Case {
             Err(needed) => return Ok((needed, None)),
         }
         if !terms.is_development {
-            changes.extend(rehearse::new_access(&previous.registry, &kinds));
+            changes.extend(rehearse::new_access(&previous.registry, &kinds, &terms));
             // Like `kinds`, these lack the indexes of the node's settings, which no deployment takes away.
             let deployed = earlier.and_then(|earlier| rust.with_deployment(earlier, None).ok());
             changes.extend(deployed.iter().flat_map(|deployed| rehearse::lost_access(deployed, &kinds)));
             changes.extend(Change::of_named_indexes(&previous.registry, &kinds, &terms));
         }
         changes.extend(self.lifetime_warnings(&kinds));
-        let changes = review::judged(changes, &terms, &proposal.accept);
+        let changes = review::judged(changes, &terms, &proposal.accept, history.as_ref());
         let row = self.row(&next, earlier.zip(history))?;
         if proposal.dry_run {
             return Ok((Decision::Taken { id: previous.id, changes }, None));
@@ -139,7 +146,7 @@ impl Case {
         }
         let mut changes = of_commands.map_err(Decision::NeedsUses)?;
         for (kind, question) in questions {
-            changes.extend(question.answers(kind, kinds, uses));
+            changes.extend(question.answers(kind, [&self.previous.registry, kinds], uses));
         }
         Ok(changes)
     }
@@ -187,9 +194,33 @@ impl Case {
     fn row(&self, next: &Deployment, before: Option<(&Deployment, History)>) -> Result<Bytes, Refusal> {
         next.check_size().map_err(|message| Refusal::Mistake(Mistake::new(message)))?;
         let origin = (self.submission.principal.clone(), self.submission.proposal.message.clone());
-        let history = History::up_to(next, origin, before).map_err(|error| unavailable(&error.to_string()))?;
+        let mut history = History::up_to(next, origin, before).map_err(|error| unavailable(&error.to_string()))?;
+        history.spend(&self.submission.proposal.accept);
         Ok(next.encode_with(Some(&history)))
     }
+}
+
+/// Refuses declarations that the programs of the previous release would not understand.
+fn check_cluster_version(manifest: &Manifest, committed: ClusterVersion) -> Result<(), Refusal> {
+    let needed = ClusterVersion::FIELDS_BY_READER;
+    match manifest.kinds.iter().find(|(_, definition)| committed < needed && definition.has_additions()) {
+        Some((kind, _)) => Err(Refusal::Unavailable(format!(
+            "the kind {kind} has a rule with `shows`, which needs cluster version {needed}, and the cluster has version \
+             {committed}; finish the update of all nodes and gateways, without cluster.hold_version, and deploy again"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Only `berth` can add guards. The files of a kept deployment are not checked, so that a rollback always works.
+fn check_guards(Proposal { modules, .. }: &Proposal) -> Result<(), Refusal> {
+    if modules.is_empty() || is_guarded(modules) {
+        return Ok(());
+    }
+    Err(Refusal::Mistake(Mistake::new(
+        "these modules lack the guards that keep a command from leaving a value for other entities. Deploy their sources \
+         with `berth deploy` of release 0.8.0 or later, or send the file that its `berth deploy --out` writes",
+    )))
 }
 
 fn check_condition(proposal: &Proposal, serving: u64) -> Result<(), Refusal> {

@@ -15,7 +15,7 @@ mod uses;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::cluster_version::{ClusterVersion, Committed};
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::Metrics;
 use berth_shared::views::deployment_view::{
@@ -39,6 +39,7 @@ pub struct Deployments {
     pub(crate) ability: Arc<Ability>,
     pub(crate) config: Config,
     pub(crate) links: Links,
+    pub(crate) committed: Committed,
     /// Held while a new deployment is checked, numbered and committed.
     pub(crate) turn: tokio::sync::Mutex<()>,
     pub(crate) seams: Seams,
@@ -77,7 +78,7 @@ impl Deployments {
             .collect()
     }
 
-    /// The finding about code that an earlier release of `berth` has built, or that was uploaded without `berth`.
+    /// The finding about code that an earlier release of `berth` has built, or that was uploaded to one without `berth`.
     pub(crate) fn unguarded(&self) -> Option<Finding> {
         let kinds = self.program.newest();
         let Deployment { number, modules, manifest, .. } = kinds.deployment.as_ref()?;

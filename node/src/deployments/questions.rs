@@ -7,6 +7,7 @@ use berth_shared::views::release_view::Uses;
 use crate::entity::Registry;
 use crate::entity::family;
 use crate::entity::script::{Change, Migrate, Terms};
+use crate::rehearse::judge::{Conversion, Outline};
 
 const UNCLAIMED: &str = "Berth claims stored values in the background, and other entities can take them until then. \
                          Existing duplicates stay, and `berth status` names them";
@@ -44,6 +45,8 @@ pub(super) enum Tally {
     Dropped,
     /// Likewise, and a new field stays empty.
     Misplaced,
+    /// Its migration gives end users more. The subject for `--accept` follows the name of the count.
+    Disclosed,
 }
 
 impl Question {
@@ -101,6 +104,7 @@ impl Question {
             Tally::DueFails => "due-fails",
             Tally::Dropped => "dropped",
             Tally::Misplaced => "misplaced",
+            Tally::Disclosed => "disclosed ",
         };
         format!("{kind} {question} {tally}")
     }
@@ -115,8 +119,8 @@ impl Question {
         format!("{} {member}", self.count(kind, Tally::Harmed))
     }
 
-    /// `after` has the proposed kinds. A count that `uses` lacks is zero.
-    pub(super) fn answers(self, kind: &str, after: &Registry, uses: &BTreeMap<String, Uses>) -> Vec<Change> {
+    /// `kinds` are the serving and the proposed ones. A count that `uses` lacks is zero.
+    pub(super) fn answers(self, kind: &str, kinds: [&Registry; 2], uses: &BTreeMap<String, Uses>) -> Vec<Change> {
         let prefix = self.count_of_member(kind, "");
         let of_members = uses.iter().filter_map(|(name, Uses { count, example, .. })| {
             let (member, example) = (name.strip_prefix(&prefix)?, example.as_ref()?);
@@ -156,11 +160,37 @@ impl Question {
             Change::warning(kind, text)
         });
         of_members
-            .chain(self.answer(kind, after, uses))
+            .chain(self.answer(kind, kinds[1], uses))
             .chain(rewritten)
             .chain(failing)
             .chain(self.losses(kind, uses))
+            .chain(self.disclosures(kind, kinds, uses))
             .collect()
+    }
+
+    /// An entity that was not tried may be the one whose migration shows something.
+    fn disclosures(self, kind: &str, kinds: [&Registry; 2], uses: &BTreeMap<String, Uses>) -> Vec<Change> {
+        let prefix = self.count(kind, Tally::Disclosed);
+        let found = uses.iter().filter_map(|(name, Uses { count, example, .. })| {
+            let subject = name.strip_prefix(&prefix)?;
+            let entities = format!("{count} of the tried entities, such as {}", example.as_ref()?);
+            let text = format!("after the migration of {entities}, {}", Conversion::text_of(subject));
+            Some(Change::to_accept(kind, subject, text))
+        });
+
+        let may_disclose = || {
+            let [before, after] = kinds;
+            before.get(kind).zip(after.get(kind)).is_some_and(|(old, new)| {
+                old.state_version() != new.state_version()
+                    && Conversion::may_disclose(&Outline::of(&**old, before), &Outline::of(&**new, after))
+            })
+        };
+        let is_partial = uses.get(&self.count(kind, Tally::Harmed)).is_some_and(|uses| uses.is_partial);
+        let untried = (self == Self::Migration && is_partial && may_disclose()).then(|| {
+            let text = "not all entities could be tried in time, so the migration may show hidden data to end users";
+            Change::to_accept(kind, "untried", text)
+        });
+        found.chain(untried).collect()
     }
 
     /// Removing a field is an ordinary use of a migration, so only a renaming that seems to have failed needs consent.

@@ -1,11 +1,12 @@
 //! Words the changes of a submission that depend on the running cluster, and finds those that lack consent. Pure.
 
 use std::collections::BTreeMap;
+use std::slice;
 
 use berth_shared::views::release_view::{self, Uses};
 
 use super::uses::{ALL_BODIES, BODIES};
-use crate::entity::script::{Change, Manifest, Terms};
+use crate::entity::script::{Change, History, Manifest, Terms};
 
 /// The changes that can strand messages, timers or calls. The error lists the names to count, if `uses` lacks one.
 pub(super) fn of_commands(
@@ -74,10 +75,26 @@ fn affected(Uses { count, example, is_partial }: &Uses, fate: &str) -> Option<St
 }
 
 /// The changes as the caller gets them, by kind. Only those that still need consent keep their names.
-pub(super) fn judged(mut changes: Vec<Change>, terms: &Terms, accepted: &[String]) -> Vec<release_view::Change> {
+pub(super) fn judged(
+    mut changes: Vec<Change>,
+    terms: &Terms,
+    accepted: &[String],
+    history: Option<&History>,
+) -> Vec<release_view::Change> {
+    let spender_of = |accepted: &str| history?.spender_of(accepted);
+    let (valid, spent): (Vec<_>, Vec<_>) = accepted.iter().cloned().partition(|it| spender_of(it).is_none());
+
     changes.sort_by(|one, other| one.kind.cmp(&other.kind));
     let judge = |Change { kind, text, is_warning, accept }| {
-        let accept = accept.filter(|name: &String| !terms.only_warns(name) && !Change::is_accepted(name, accepted));
+        let accept = accept.filter(|name: &String| !terms.only_warns(name) && !Change::is_accepted(name, &valid));
+        let covers = |spent: &&String| accept.iter().any(|name| Change::is_accepted(name, slice::from_ref(spent)));
+        let text = match spent.iter().find(covers).and_then(|spent| Some((spent, spender_of(spent)?))) {
+            Some((spent, number)) => format!(
+                "{text}. The consent {spent} has counted for deployment {number}, so this one needs `berth rollback` or \
+                 `berth deploy`"
+            ),
+            None => text,
+        };
         release_view::Change { kind, text, warning: is_warning, accept }
     };
     changes.into_iter().map(judge).collect()

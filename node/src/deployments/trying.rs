@@ -14,11 +14,11 @@ use crate::entity::erased::{self, Kind, State};
 use crate::entity::indexes::Indexes;
 use crate::entity::script::{Host, Pace};
 use crate::entity::{Registry, Timestamp};
-use crate::rehearse::judge::{self, Case, Folded, Harm, Outline};
+use crate::rehearse::judge::{self, Case, Conversion, Folded, Harm, Outline};
 use crate::shard::Shard;
 use crate::shard::executor::migration_step::{SLICE_BYTES, SLICE_EVENTS};
 use crate::shard::messaging::agenda::{self, Removal};
-use crate::store;
+use crate::store::{self, EventsPage};
 
 /// The entities that a node looks at for a question that does not need all of them.
 const SAMPLE_SIZE: usize = 256;
@@ -174,12 +174,39 @@ impl Search {
                 let loss = question.count(kind, if harm.has_empty_field { Tally::Misplaced } else { Tally::Dropped });
                 let losses = harm.dropped.keys().map(|pointer| format!("{loss}{pointer}"));
                 let rewritten = rewritten.first().map(|_| question.count(kind, Tally::Rewritten));
-                (Tally::Fine, losses.chain(rewritten).chain(omitting()).collect())
+                let disclosed = self.disclosures(stored, &state, read)?.into_iter();
+                let disclosed = disclosed.map(|subject| question.count(kind, Tally::Disclosed) + &subject);
+                (Tally::Fine, losses.chain(rewritten).chain(omitting()).chain(disclosed).collect())
             }
             Question::Indexes => (Tally::Fine, omitting().collect()),
             Question::Unique => (Tally::Fine, newly_unique.into_iter().map(of_member).collect()),
             _ => (Tally::Fine, Vec::new()),
         })
+    }
+
+    /// The subjects for `--accept` of what the migration gives away. `read` is as for [`judge::migrated`]. Blocks.
+    fn disclosures(
+        &self,
+        stored: &State,
+        migrated: &State,
+        read: impl FnMut(Version) -> Result<Option<EventsPage>, Stop>,
+    ) -> Result<Vec<String>, Stop> {
+        let outlines = self.outlines.each_ref();
+        let scripts = self.serving.script().zip(self.proposed.script());
+        let Some((serving, proposed)) = scripts.filter(|_| Conversion::may_disclose(outlines[0], outlines[1])) else {
+            return Ok(Vec::new());
+        };
+
+        // Users get what the serving code makes of a state that its pass has not reached yet.
+        let served = match judge::migrated(serving, stored, read)? {
+            Err(fault) if fault.error.is_passing() => return Err(Stop::Unfinished),
+            served => served.unwrap_or_else(|_| stored.clone()),
+        };
+        let states = [serving.state_json(&served)?, proposed.state_json(migrated)?];
+        let states = states.map(|json| serde_json::from_slice(&json).unwrap_or_default());
+
+        let conversion = Conversion { outlines, states: states.each_ref(), script: Some((proposed, stored)) };
+        Ok(conversion.disclosures()?.into_keys().collect())
     }
 
     /// True if the entity waits for a call of its own, and the proposed guard objects. It does not look at descendants. Blocks.

@@ -11,6 +11,7 @@ mod backlogs;
 mod calls;
 mod collations;
 mod comparisons;
+mod consent;
 mod defaults;
 mod deployments;
 mod derived;

@@ -123,7 +123,8 @@ async fn rolled_back_kinds_keep_their_events() {
     let path = "/console/api/rollback/2";
     assert!(shop.admin("GET", path, &Value::Null).await.text().contains(r#""accept":"gift/retention""#));
     assert_eq!(shop.admin("POST", path, &Value::Null).await.status, 422);
-    assert_eq!(shop.admin("POST", &format!("{path}?accept=gift%2Fretention"), &Value::Null).await.status, 200);
+    let accepted = format!("{path}?accept=gift%2Fretention&accept=gift%2Fread&accept=gift%2Fstate");
+    assert_eq!(shop.admin("POST", &accepted, &Value::Null).await.status, 200);
     shop.0.until("the retention goes on", async || first_event(&shop, "gift/a").await == "berth-summary").await;
 }
 
@@ -174,6 +175,7 @@ async fn rollbacks_reveal_the_past_only_with_consent() {
     let shop = Shop::start(|_| {}).await;
     let open = || order("", "shownPast: true");
     shop.deploy(open()).await;
+    shop.put("a", json!({})).await;
     shop.deploy(order("", "")).await;
     shop.refuses(open(), "--accept order/past").await;
     shop.deploy(with(open(), "accept", json!(["order/past"]))).await;
@@ -189,10 +191,11 @@ async fn rollbacks_reveal_loose_fields_only_with_consent() {
     };
     let first = || release("", "profile.extra");
     shop.deploy(first()).await;
+    shop.put("a", json!({})).await;
     shop.deploy(release("note: t.any()", "profile.extra")).await;
     shop.deploy(first()).await;
 
     shop.deploy(release("risk: t.any()", "profile.extra.open")).await;
-    shop.refuses(first(), "loose object: /profile/extra/risk").await;
-    shop.deploy(with(first(), "accept", json!(["order/reveal"]))).await;
+    shop.refuses(first(), "--accept 'order/state/profile/extra/*'").await;
+    shop.deploy(with(first(), "accept", json!(["order/state/profile"]))).await;
 }

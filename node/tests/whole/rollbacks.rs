@@ -32,6 +32,11 @@ pub(crate) fn with(mut body: Value, option: &str, value: Value) -> Value {
     body
 }
 
+/// Consents to the change with this name.
+pub(crate) fn accepting(body: Value, name: &str) -> Value {
+    with(body, "accept", json!([name]))
+}
+
 impl Shop {
     pub(crate) async fn start(mut configure: impl FnMut(&mut Config)) -> Self {
         // SHA-256 of admin-key.
@@ -149,7 +154,7 @@ async fn a_rollback_removes_later_kinds_and_works_with_the_largest_files() {
     let answer = ask(&shop.0.seams, "POST", "gateway:90", "/console/api/rollback/1", &[KEY], "").await;
     assert!(answer.status == 200 && answer.text().contains("the kind is removed"), "{}", answer.text());
     assert_eq!(shop.run("gift/a/put", json!({})).await.status, 404);
-    assert!(shop.deploy(second).await.contains("the kind is back"));
+    assert!(shop.deploy(accepting(second, "gift")).await.contains("the kind is back"));
     assert_eq!(shop.run("gift/a/put", json!({})).await.json()["state"]["profile"]["n"], 1);
 }
 
@@ -201,17 +206,18 @@ async fn a_default_that_was_rolled_back_can_be_corrected() {
     for id in ["old", "charged", "idle"] {
         shop.put(id, json!({})).await;
     }
+    let again = |fee| accepting(release(fee), "order/state/profile/fee");
     shop.deploy(release(5000)).await;
     shop.put("charged", json!({})).await;
     shop.deploy(order("", "")).await;
     shop.put("new", json!({})).await;
-    assert!(shop.deploy(release(50)).await.contains("while its default was 5000 keep their value"));
+    assert!(shop.deploy(again(50)).await.contains("while its default was 5000 keep their value"));
     for (id, fee) in [("old", 50), ("new", 50), ("charged", 5000)] {
         assert_eq!(shop.put(id, json!({})).await["fee"], fee, "{id}");
     }
     shop.deploy(release(60)).await;
     shop.deploy(order("", "")).await;
-    assert!(shop.deploy(release(60)).await.contains("older states keep getting 50"));
+    assert!(shop.deploy(again(60)).await.contains("older states keep getting 50"));
     assert_eq!(shop.put("idle", json!({})).await["fee"], 50, "going back and forward changes nothing");
 }
 
@@ -234,7 +240,7 @@ async fn a_migration_gets_only_unchanged_defaults_after_a_rollback() {
                 assert!(changes.contains(text), "{text}: {changes}");
             }
         }
-        let changes = shop.deploy(lines(tax, &more)).await;
+        let changes = shop.deploy(accepting(lines(tax, &more), "order/state/profile/lines")).await;
         assert!(!changes.contains("fails") && !changes.contains("no default"), "{changes}");
         for (id, tax) in [("a", 19), ("b", 5)] {
             assert_eq!(shop.put(id, json!({})).await["lines"], json!([{ "tax": tax }]), "{migrate}");
@@ -301,7 +307,7 @@ async fn a_kind_without_entities_takes_any_schema() {
     assert!(shop.deploy(order("", "")).await.contains("it has no entities"));
     shop.put("a", json!({ "n": 1 })).await;
     shop.refuses(pinned(0), "pinned is required now").await;
-    shop.deploy(pinned(1)).await;
+    shop.deploy(accepting(pinned(1), "order/state/profile/pinned")).await;
     shop.0.until("the pass runs again", async || shop.profile("a", &[]).await["pinned"] == true).await;
 }
 
@@ -342,7 +348,7 @@ async fn a_replay_is_right_or_stops() {
     shop.refuses(replay(2, "initial: { profile: { n: 5 } }"), "forgets the earlier `initial`").await;
     shop.deploy(order("", "stateVersion: 2, migrate: (old) => ({ profile: { n: 100 * old.profile.n } })")).await;
     shop.refuses(replay(3, ""), "an earlier `migrate` has done; if that is intended, pass --accept order/replay").await;
-    shop.deploy(with(replay(3, ""), "accept", json!(["order/replay"]))).await;
+    shop.deploy(with(replay(3, ""), "accept", json!(["order/replay", "order/state/profile/n"]))).await;
     shop.deploy(replay(4, "")).await;
 }
 

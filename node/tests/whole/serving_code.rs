@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
-use crate::rollbacks::{KEY, Shop, order, with};
+use crate::rollbacks::{KEY, Shop, accepting, order, with};
 
 /// An order with a positive `n` is overdue, and its timer sets that to zero.
 const DUE: &str = "due: ({ profile: { n } }) => (n > 0 ? { at: 1, command: 'put', body: { n: 0 } } : null)";
@@ -115,7 +115,7 @@ async fn a_returning_kind_gets_all_its_timers() {
     shop.deploy(order("", "")).await;
     shop.0.pass(5).await;
     assert_eq!(shop.0.get("/v1/entities/order.note/a/9").await.json()["state"]["profile"]["n"], at);
-    shop.deploy(release).await;
+    shop.deploy(accepting(release, "order.note")).await;
     shop.await_expiry("order.note").await;
     assert!(shop.0.seams.clock.wall_micros() / 1000 < at + 10_000);
 }
@@ -203,6 +203,6 @@ async fn users_see_only_a_deleted_childs_tombstone() {
     assert_eq!(seen().await, (json!(["put"]), true));
     assert_eq!(shop.status("DELETE", "order.note/a/1", &[]).await, 204);
     assert_eq!(seen().await, (json!(["berth-hidden", "berth-deleted"]), false));
-    shop.deploy(read_by("'anyone'")).await;
+    shop.deploy(accepting(read_by("'anyone'"), "order.note/read/anyone")).await;
     assert_eq!(seen().await, (json!(["berth-hidden", "berth-deleted"]), false));
 }

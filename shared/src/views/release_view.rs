@@ -134,6 +134,12 @@ impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.kind.iter().try_for_each(|kind| write!(f, "{kind}: "))?;
         f.write_str(&self.text)?;
-        self.accept.iter().try_for_each(|name| write!(f, "; if that is intended, pass --accept {name}"))
+        self.accept.iter().try_for_each(|name| write!(f, "; if that is intended, pass --accept {}", for_shell(name)))
     }
+}
+
+/// A name for `--accept`, quoted if a shell would change it.
+pub fn for_shell(name: &str) -> String {
+    let is_plain = name.chars().all(|sign| sign.is_ascii_alphanumeric() || "/-_.:=".contains(sign));
+    if is_plain { name.to_owned() } else { format!("'{}'", name.replace('\'', r"'\''")) }
 }

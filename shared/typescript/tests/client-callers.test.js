@@ -132,7 +132,7 @@ async function takeTurns({ credential, socket, hasUser, tokens, id, prefix }) {
 
 test("no caller gets another's view, with the browser's cache on", { timeout: 120_000 }, async (context) => {
   await club.deploy(['shownState: ["by", "text",', 'shownState: ["by",']);
-  context.after(() => club.deploy());
+  context.after(() => club.deploy(undefined, "--accept", "club.room.post/state/text"));
   const { prefix, write } = await club.room();
   const { id } = await write();
   const tokens = Object.fromEntries(["staff", "ann", "bob"].map((who) => [who, tokenOf(who)]));

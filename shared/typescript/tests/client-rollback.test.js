@@ -37,7 +37,7 @@ test("watches of a kind that is rolled back go on when it returns", async (conte
   await until("the first states", () => heard.every(({ count, isLive }) => count === 1 && isLive));
   await club.rollBack();
   await until("the interruptions", () => heard.every(({ isLive }) => !isLive));
-  await club.deploy(WITH_NOTICES);
+  await club.deploy(WITH_NOTICES, "--accept", "club.notice");
   await raise();
   await until("the second states", () => heard.every(({ count, error }) => count === 2 || error));
   assert.deepEqual(heard, Array(4).fill({ isLive: true, count: 2 }));

@@ -209,7 +209,7 @@ impl Cluster {
         };
         if !options.dry_run {
             output::line(&(deployed(&view) + &listed(&view.changes)))?;
-            let has_claims = proposal.accept.iter().any(|name| name.split('/').nth(1) == Some("unique"));
+            let has_claims = proposal.accept.iter().any(|name| name.split(['/', '@']).nth(1) == Some("unique"));
             return progress::wait(self, options.no_wait, has_claims, view).await.map(|()| ExitCode::SUCCESS);
         }
         let number = view.deployment.as_ref().map_or(0, |deployment| deployment.number);

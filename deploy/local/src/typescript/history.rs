@@ -35,7 +35,7 @@ pub(crate) struct RollbackArguments {
     /// A number from `berth deployments`. By default, the deployment before the present one.
     #[arg(value_name = "NUMBER")]
     number: Option<u64>,
-    /// A change that is intended, by the name in a refusal. Only a new or shorter retention, expiry or forgetAfter needs it. May be repeated.
+    /// A change that is intended, by the name in a refusal. Only new access to stored data, or its removal, needs it. May be repeated.
     #[arg(long, value_name = "NAME")]
     accept: Vec<String>,
     #[command(flatten)]

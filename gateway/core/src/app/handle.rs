@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use berth_shared::net::http_port;
 use berth_shared::seam::Seams;
-use berth_shared::views::deployment_view::{DeploymentView, Mistake, Refusal, Upload};
+use berth_shared::views::deployment_view::{DeploymentView, Mistake, Refusal};
+use berth_shared::views::release_view::Proposal;
 use futures_util::future::BoxFuture;
 
 use crate::admin::clock;
@@ -71,10 +72,17 @@ impl Handle {
         self.readiness.routable().await;
     }
 
-    /// Deploys scripted kinds like `PUT /v1/deployment`, without a credential.
-    pub fn deploy(&self, upload: Upload) -> BoxFuture<'static, Result<DeploymentView, Refusal>> {
+    /// Deploys scripted kinds like `PUT /v1/deployment`, without a credential. It takes an [`Upload`], or a [`Proposal`] with
+    /// further options.
+    ///
+    /// [`Upload`]: berth_shared::views::deployment_view::Upload
+    pub fn deploy(&self, proposal: impl Into<Proposal>) -> BoxFuture<'static, Result<DeploymentView, Refusal>> {
+        self.propose(proposal.into())
+    }
+
+    fn propose(&self, proposal: Proposal) -> BoxFuture<'static, Result<DeploymentView, Refusal>> {
         let deployments = self.deployments.clone();
-        Box::pin(async move { deployments.deploy(upload.into(), "").await })
+        Box::pin(async move { deployments.deploy(proposal, "").await })
     }
 
     /// The answer of `GET /v1/deployment` for the role `admin`.

@@ -96,7 +96,8 @@ impl Client {
         let Release { number, state_version, .. } = release;
         let rules = Rules::of(number);
         let numbers = format!("export const release = {number}, stateVersion = {state_version}, rules = '{rules:?}';");
-        let body = json!({ "modules": { "tally.js": TALLY, "memo.js": MEMO, "release.js": numbers } }).to_string();
+        let modules = json!({ "tally.js": TALLY, "memo.js": MEMO, "release.js": numbers });
+        let body = json!({ "modules": modules, "accept": ["memo/read", "memo/state", "memo/events"] }).to_string();
         loop {
             let answer = self.ask_admin("PUT", &body).await;
             tracing::info!("deploys {release:?}: {answer:?}");

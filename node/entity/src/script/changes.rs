@@ -15,6 +15,10 @@ const NAMES_MAX: usize = 10;
 /// The subjects in `--accept KIND/subject` of the changes that remove stored data.
 const FORGET: &str = "forget";
 const RETENTION: &str = "retention";
+/// The first segments of the subjects that give end users more of the stored data.
+const NEW_ACCESS: [&str; 9] = ["delete", "events", "members", "no-expiry", "no-rules", "past", "read", "run", "state"];
+/// The digits of the hash with which the chart ends a name.
+const HASH_DIGITS: usize = 12;
 
 /// One line about a deployment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,11 +32,7 @@ pub struct Change {
 }
 
 impl Change {
-    /// The subject in `--accept KIND/subject` of showing past states to end users.
-    pub const PAST: &str = "past";
-    /// Likewise for showing hidden fields as the undeclared members of a loose object.
-    pub const REVEAL: &str = "reveal";
-    /// The subject of an expiry that deletes stored entities at once.
+    /// The subject in `--accept KIND/subject` of an expiry that deletes stored entities at once.
     pub const EXPIRY: &str = "expiry";
 
     pub fn note(kind: &str, text: impl Into<String>) -> Self {
@@ -108,15 +108,22 @@ impl Change {
     /// True if one of `accepted` is this name, or its first segments.
     pub fn is_accepted(name: &str, accepted: &[String]) -> bool {
         let is_below = |rest: &str| rest.is_empty() || rest.starts_with('/');
-        accepted.iter().any(|accepted| name.strip_prefix(accepted).is_some_and(is_below))
+        let mut names = accepted.iter().map(|accepted| Self::without_hash(accepted).unwrap_or(accepted));
+        names.any(|accepted| name.strip_prefix(accepted).is_some_and(is_below))
     }
 
-    /// True if even a rollback needs consent for the change with this name, because it removes stored data for good, or
-    /// reveals past states or hidden fields.
-    pub fn is_irreversible(name: &str) -> bool {
-        name.split_once('/').is_some_and(|(_, subject)| {
-            matches!(subject, FORGET | RETENTION | Self::PAST | Self::REVEAL | Self::EXPIRY)
-        })
+    /// The name in a consent of the form `NAME@HASH`; `None` for a plain one. The chart keeps such a consent in its values,
+    /// where it outlasts the deployment that it was meant for, so the [history](super::History) lets it count only once.
+    pub fn without_hash(accepted: &str) -> Option<&str> {
+        let (name, hash) = accepted.rsplit_once('@')?;
+        (hash.len() == HASH_DIGITS && hash.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(name)
+    }
+
+    /// True if even a rollback needs consent for the change with this name, because it removes stored data for good, or gives
+    /// end users more of it.
+    pub fn binds_rollbacks(name: &str) -> bool {
+        let subject = name.split('/').nth(1).unwrap_or_default();
+        matches!(subject, FORGET | RETENTION | Self::EXPIRY) || NEW_ACCESS.contains(&subject)
     }
 }
 

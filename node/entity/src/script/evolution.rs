@@ -11,6 +11,7 @@ use berth_types::schema::{Forms, Schema};
 use super::changes::of_newer_fields;
 use super::defaults::{self, Filled};
 use super::engine::{RUNTIME, STRICT_RUNTIME};
+use super::places::Path;
 use super::widening::{self, Comparison, members};
 use super::{Change, Definition, History, Migrate, short_hash};
 
@@ -44,12 +45,15 @@ pub(super) struct Lineage {
     /// The states have effects of a function `migrate`, or of another `initial`, which a replay would lose.
     was_migrated: bool,
     had_other_initial: bool,
+    /// The places that stored events may have, although their schemas have lost them, by the events' types.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) former_events: BTreeMap<String, BTreeSet<Path>>,
 }
 
 impl Terms {
     /// True if the change with this name for `--accept` needs no consent, and gets only a warning.
     pub fn only_warns(&self, name: &str) -> bool {
-        self.is_development || (self.is_rollback && !Change::is_irreversible(name))
+        self.is_development || (self.is_rollback && !Change::binds_rollbacks(name))
     }
 
     /// The rules for the modules.
@@ -122,6 +126,7 @@ pub(super) fn follow(
         }
     };
     if has_entities {
+        after.remember_former_events(before);
         changes.extend(remember_sources(kind, before, after));
         changes.extend(changed_defaults(before, after).into_iter().map(|text| Change::warning(kind, text)));
         changes.extend(lost_defaults(before, after).map(|text| Change::warning(kind, text)));

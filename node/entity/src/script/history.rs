@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
 
-use super::{Deployment, Modules, RUNTIME, Unreadable, delta, short_hash};
+use super::{Change, Deployment, Modules, RUNTIME, Unreadable, delta, short_hash};
 
 /// Limit on the compressed modules. Older deployments are forgotten to keep it, but never the one before the present one.
 const BYTES_MAX: usize = 1024 * 1024;
@@ -33,6 +33,9 @@ pub struct Entry {
     /// Its [rules](super::Manifest::runtime), unless they are those of release 0.3.0 or earlier.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     runtime: Option<u32>,
+    /// The names in its `accept` that [count only once](Change::without_hash).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    spent: Vec<String>,
     hash: String,
     /// A zstd frame in Base64, of the modules' JSON. Empty for the present deployment.
     modules: String,
@@ -65,6 +68,16 @@ impl History {
             entries.pop();
         }
         Ok(Self(entries))
+    }
+
+    /// Notes that the present deployment was made with these names in `accept`.
+    pub fn spend(&mut self, accepted: &[String]) {
+        self.0[0].spent = accepted.iter().filter(|name| Change::without_hash(name).is_some()).cloned().collect();
+    }
+
+    /// The number of the deployment that has used up this name in `accept`.
+    pub fn spender_of(&self, accepted: &str) -> Option<u64> {
+        self.0.iter().find(|entry| entry.spent.iter().any(|spent| spent == accepted)).map(|entry| entry.number)
     }
 
     /// The newest first.
@@ -108,6 +121,7 @@ impl Entry {
             restores: None,
             kinds: served.map(|(name, kind)| (name.clone(), kind.state_version)).collect(),
             runtime: Some(deployment.manifest.runtime).filter(|runtime| *runtime >= RUNTIME),
+            spent: Vec::new(),
             hash: short_hash(&json_of(&deployment.modules)),
             modules: String::new(),
         }

@@ -30,6 +30,7 @@ pub mod outline;
 pub mod patch;
 mod penalties;
 mod pending;
+pub mod places;
 mod plain;
 mod refinements;
 mod running;

@@ -168,6 +168,13 @@ impl ScriptKind {
         self.replaced(before, self.checked_state("migrate", &json, None)?)
     }
 
+    /// The JSON that the function `migrate` would return if `state` had this content. Neither needs to fit a schema.
+    pub fn migrate_in_place_of(&self, state: &State, json: String) -> Result<String, Error> {
+        let other = Stored::new(json.into(), self.stored(state)?.version);
+        let json = self.invoke("migrate", Function::Migrate, &self.prepared(&other)?, &other.version.to_string())?;
+        Ok(self.schemas.state.compiled.without_surplus_zeros(&json).unwrap_or(json))
+    }
+
     /// Folds events with the script's `evolve` instead of their deltas. Begin with [`Kind::initial`]. Each event is a call of
     /// its own, so it has at least the time that it had in its command. The caller [checks](Self::check_state) the last state,
     /// because those on the way need not fit today's schema.

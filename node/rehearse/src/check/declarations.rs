@@ -2,6 +2,7 @@
 
 use berth_node_entity::script::ignored_fields;
 use berth_shared::protocol::query::{Definition, Layout, TypedField};
+use berth_shared::views::release_view::for_shell;
 
 use super::{Plan, exposure, losses};
 use crate::Arguments;
@@ -36,9 +37,7 @@ pub(super) fn to_review(check: Check, text: &str, name: &str, arguments: &Argume
     if arguments.accepts(name) {
         return Finding::new(Level::Note, check, format!("{text}, which is accepted"));
     }
-    let is_plain = name.chars().all(|sign| sign.is_ascii_alphanumeric() || "/-_.:=".contains(sign));
-    let name = if is_plain { name.to_owned() } else { format!("'{}'", name.replace('\'', r"'\''")) };
-    Finding::new(Level::Review, check, format!("{text}; if that is intended, pass --accept {name}"))
+    Finding::new(Level::Review, check, format!("{text}; if that is intended, pass --accept {}", for_shell(name)))
 }
 
 fn notes(before: &Outline, after: &Outline, is_script: bool) -> Vec<String> {

@@ -1,22 +1,20 @@
 //! Finds what a release newly shows to end users, or newly allows them. It compares schemas and not the lists of shown fields,
 //! because a new field inside a shown one is shown too. Pure.
 
-use std::collections::{BTreeSet, VecDeque};
-
 use berth_node_entity::Registry;
-use berth_node_entity::script::Change;
+use berth_node_entity::script::places::{Path, new_paths, overlap};
+use berth_node_entity::script::{Change, Definition, Terms};
 use berth_shared::field_path::{FieldPath, Step};
-use berth_shared::schema::Forms;
+use berth_shared::schema::{Forms, Schema};
 use serde_json::Value;
 
 use crate::difference::named;
 use crate::outline::{Outline, names, own_field};
 use crate::pointer::below;
+use crate::view::View;
 
 /// The event that stands for hidden ones.
 pub(super) const HIDDEN: &str = "berth-hidden";
-/// Limit on the warnings of a deployment about one kind.
-const WARNINGS_MAX: usize = 10;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Exposure {
@@ -24,6 +22,19 @@ pub(crate) struct Exposure {
     pub(super) name: String,
     pub(super) text: String,
     pub(super) subject: Subject,
+    reach: Reach,
+}
+
+/// Says whether end users get more of the data that is stored already.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reach {
+    Stored,
+    /// A part of states or events that the earlier release declares, and hides.
+    Hidden,
+    /// A part that it does not declare.
+    Undeclared,
+    /// Only what commands and signals do from now on.
+    Later,
 }
 
 /// Says which entities are affected.
@@ -38,70 +49,113 @@ pub(super) enum Subject {
     Future,
 }
 
-/// The names of fields. `None` stands for every item of an array, or every value of a map.
-pub(crate) type Path = Vec<Option<String>>;
+/// The changes that give end users more of the deployed kinds of `before`. Those that reach stored data need consent. It reads
+/// no data, and leaves the values that a migration moves to a [`Conversion`](crate::judge::Conversion).
+pub fn new_access(before: &Registry, after: &Registry, terms: &Terms) -> Vec<Change> {
+    let mut changes = Vec::new();
+    for old in before.iter() {
+        let kind = old.name();
+        let Some((script, new)) = old.script().zip(after.get(kind)) else { continue };
+        let earlier = Outline::of(&**old, before);
+        let later = Outline::of(&**new, after);
 
-/// Warnings about the deployed kinds of `before` that end users get more of in `after`. It needs no data.
-pub fn new_access(before: &Registry, after: &Registry) -> Vec<Change> {
-    let mut warnings = Vec::new();
-    for old in before.iter().filter(|kind| kind.script().is_some()) {
-        let Some(new) = after.get(old.name()) else { continue };
-        let (earlier, later) = (Outline::of(&**old, before), Outline::of(&**new, after));
-        let revealed = revealed_fields(old.state_schema(), &earlier.shown["state"], &later.shown["state"]).join(", ");
-        if !revealed.is_empty() && earlier.state_version == later.state_version {
-            let text = format!("end users would see these hidden fields as members of a loose object: {revealed}");
-            warnings.push(Change::to_accept(old.name(), Change::REVEAL, text));
+        for exposure in between(&earlier, &later) {
+            let needs_consent = terms.may_have_entities(kind)
+                && exposure.reaches_stored_data(script.definition(), &later, terms.is_rollback);
+            changes.push(match exposure.reach {
+                _ if needs_consent => Change::to_accept(kind, &exposure.name, exposure.text),
+                Reach::Later => Change::warning(kind, exposure.text),
+                Reach::Stored | Reach::Hidden | Reach::Undeclared => Change::note(kind, exposure.text),
+            });
         }
-
-        let mut found = between(&earlier, &later);
-        // Past states may have values that were redacted, so a warning after the fact would come too late.
-        let past = found.extract_if(.., |exposure| exposure.name == Change::PAST);
-        warnings.extend(past.map(|exposure| Change::to_accept(old.name(), Change::PAST, exposure.text)));
-
-        let more = found.len().checked_sub(WARNINGS_MAX).filter(|more| *more > 0);
-        let more = more.map(|more| format!("end users get {more} more rights or fields; a rehearsal lists them"));
-        let texts = found.into_iter().take(WARNINGS_MAX).map(|exposure| exposure.text).chain(more);
-        warnings.extend(texts.map(|text| Change::warning(old.name(), text)));
     }
-    warnings
+    changes
 }
 
 pub(crate) fn between(before: &Outline, after: &Outline) -> Vec<Exposure> {
     let mut found = new_rules(before, after);
-    let mut see = |name: String, what: &str, path: &Path, subject| {
-        let what = if path.is_empty() { what.to_owned() } else { format!("{} of {what}", pointer(path)) };
-        found.push(Exposure {
-            name: name + &pointer(path),
-            text: format!("end users would newly see {what}"),
-            subject,
-        });
-    };
-    if before.hides_past && !after.hides_past && after.rules.contains_key("read") {
-        see(Change::PAST.to_owned(), "past states", &Path::new(), Subject::All);
-    }
-    // A state without shown fields is an empty object.
-    let nothing = serde_json::json!({ "type": "object" });
-    let old_state = if before.shown.is_null() { &nothing } else { &before.shown["state"] };
-    for path in new_paths(old_state, &after.shown["state"]).into_iter().filter(|_| !after.shown.is_null()) {
-        see("state".to_owned(), "the state", &path, Subject::State(path.clone()));
-    }
-    for event in names(&after.shown["events"]).filter(|name| *name != HIDDEN) {
-        for path in new_paths(&before.shown["events"][event], &after.shown["events"][event]) {
-            see(
-                format!("events/{event}"),
-                &format!("the event {event:?}"),
-                &path,
-                Subject::Event(event.to_owned(), path.clone()),
-            );
-        }
-    }
+    found.extend(lost_protections(before, after));
+    found.extend(View::all(before, after).iter().flat_map(|view| new_parts(view, before)));
+
     // Replies are not filtered. If nobody could run a command before, the new rule is the finding.
     if [before, after].iter().all(|outline| names(&outline.shown["commands"]).next().is_some()) {
-        for path in new_paths(&before.shown["reply"], &after.shown["reply"]) {
-            see("reply".to_owned(), "replies", &path, Subject::Future);
+        for path in new_paths(Forms::new(&before.shown["reply"]), Forms::new(&after.shown["reply"])) {
+            found.push(Exposure {
+                name: format!("reply{}", pointer(&path)),
+                text: format!("end users would newly see {}", part_of("replies", &path)),
+                subject: Subject::Future,
+                reach: Reach::Later,
+            });
         }
     }
     found
+}
+
+fn lost_protections(before: &Outline, after: &Outline) -> impl Iterator<Item = Exposure> {
+    // The roles that everybody has do not reach a removed kind.
+    let has_lost_rules = !before.shown.is_null() && after.shown.is_null() && after.description["removed"] != true;
+    let all = [
+        (
+            before.hides_past && !after.hides_past && after.has_readers(),
+            "past",
+            "end users would newly see past states",
+        ),
+        (
+            before.expires && !after.expires && after.has_readers(),
+            "no-expiry",
+            "without `expiresAt`, end users would go on seeing entities that were to expire",
+        ),
+        (
+            has_lost_rules,
+            "no-rules",
+            "without access rules, a role in `default_roles` or `anonymous_roles` would open all entities with all their fields",
+        ),
+    ];
+    all.into_iter().filter(|(applies, ..)| *applies).map(|(_, name, text)| Exposure {
+        name: name.to_owned(),
+        text: text.to_owned(),
+        subject: Subject::All,
+        reach: Reach::Stored,
+    })
+}
+
+/// The fields and events that the view gains.
+fn new_parts(view: &View<'_>, before: &Outline) -> Vec<Exposure> {
+    let mut found = Vec::new();
+    let events = names(&view.after["events"]).filter(|name| *name != HIDDEN).map(Some);
+    for event in [None].into_iter().chain(events) {
+        let (part, whole, old, new, declared) = match event {
+            None => {
+                ("state".to_owned(), "the state".to_owned(), view.old_state(), view.new_state(), before.state_schema())
+            }
+            Some(event) => (
+                format!("events/{event}"),
+                format!("the event {event:?}"),
+                view.old_event(event),
+                Forms::new(&view.after["events"][event]),
+                &before.description["events"][event],
+            ),
+        };
+
+        let declared = Schema::new(declared).inlined();
+        let hidden = new_paths(old.clone(), Forms::new(&declared));
+        for path in new_paths(old, new) {
+            found.push(Exposure {
+                name: view.name(&(part.clone() + &pointer(&path))),
+                text: format!("{} would newly see {}", view.who(), part_of(&whole, &path)),
+                reach: if hidden.iter().any(|it| overlap(it, &path)) { Reach::Hidden } else { Reach::Undeclared },
+                subject: match event {
+                    None => Subject::State(path),
+                    Some(event) => Subject::Event(event.to_owned(), path),
+                },
+            });
+        }
+    }
+    found
+}
+
+fn part_of(whole: &str, path: &Path) -> String {
+    if path.is_empty() { whole.to_owned() } else { format!("{} of {whole}", pointer(path)) }
 }
 
 impl Exposure {
@@ -110,6 +164,18 @@ impl Exposure {
             Subject::State(path) | Subject::Event(_, path) => Some(pointer(path)),
             Subject::All | Subject::Future => None,
         }
+    }
+
+    /// The files of a rollback have served before, so they may have stored all that they declare.
+    fn reaches_stored_data(&self, before: &Definition, after: &Outline, is_rollback: bool) -> bool {
+        let (path, former) = match (self.reach, &self.subject) {
+            (Reach::Stored, _) => return true,
+            (Reach::Later, _) | (_, Subject::All | Subject::Future) => return false,
+            (_, Subject::State(path)) => (path, before.former_state_paths()),
+            (_, Subject::Event(event, path)) => (path, before.former_event_paths(event)),
+        };
+        let has_values = self.reach == Reach::Hidden || is_rollback || former.iter().any(|it| overlap(it, path));
+        has_values && after.has_readers()
     }
 }
 
@@ -150,7 +216,7 @@ pub(super) fn verb_of(action: &str) -> String {
     }
 }
 
-pub(super) fn who_of(users: &str) -> String {
+pub(crate) fn who_of(users: &str) -> String {
     let conditions = users.split('&').filter(|condition| *condition != "new");
     let who = conditions.map(users_of).collect::<Vec<_>>().join(", if also among ");
     if who.is_empty() { "every signed-in user".to_owned() } else { who }
@@ -167,18 +233,20 @@ fn new_rules(before: &Outline, after: &Outline) -> Vec<Exposure> {
         };
         let (who, verb) = (who_of(users), verb_of(action));
         let text = format!("{who} could newly {verb}{}", if creates { " to create an entity" } else { "" });
-        found.push(Exposure { name: format!("{action}/{users}"), text, subject });
+        let is_new_command = action.strip_prefix("run/").is_some_and(|it| before.description["commands"][it].is_null());
+        let reach = if creates || is_new_command || action == "signal" { Reach::Later } else { Reach::Stored };
+        found.push(Exposure { name: format!("{action}/{users}"), text, subject, reach });
     }
     for command in after.erasing().filter(|command| before.erasing().all(|old| old != *command)) {
         let text = format!("the command {command:?} could newly erase its entity and all below it, for good");
-        found.push(Exposure { name: format!("erasing/{command}"), text, subject: Subject::All });
+        found.push(Exposure { name: format!("erasing/{command}"), text, subject: Subject::All, reach: Reach::Later });
     }
     found
 }
 
 /// True if the rule `old` allows all that `new` does. A further condition narrows a rule, with two exceptions: `new` lets it create
 /// children, and another condition beside `new` may let it reuse erased ids.
-fn covers(old: &str, new: &str, is_child: bool) -> bool {
+pub(crate) fn covers(old: &str, new: &str, is_child: bool) -> bool {
     let has = |condition: &str| new.split('&').any(|own| own == condition);
     if has("new") {
         return old == new || (old == "anyone" && !is_child);
@@ -197,50 +265,6 @@ fn users_of(condition: &str) -> String {
         }
         (_, claim) => format!("users with the claim {claim}"),
     }
-}
-
-/// The highest places that the schema `after` has, and `before` lacks or restricts to known fields.
-pub(crate) fn new_paths(before: &Value, after: &Value) -> Vec<Path> {
-    let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
-    let mut open = VecDeque::from([(Path::new(), Forms::new(before), Forms::new(after))]);
-    // Breadth first, so that a field of a recursive type is named at its highest place.
-    while let Some((path, old, new)) = open.pop_front() {
-        if new.is_empty() || old.is_free_form() || !seen.insert((old.identity(), new.identity())) {
-            continue;
-        }
-        if old.is_empty() || new.is_free_form() {
-            found.push(path);
-            continue;
-        }
-        let deeper = |name: Option<&str>| [&path[..], &[name.map(str::to_owned)]].concat();
-        open.push_back((deeper(None), old.unnamed(), new.unnamed()));
-        open.extend(new.fields().into_iter().map(|name| (deeper(Some(name)), old.member(name), new.member(name))));
-    }
-    found.sort();
-    found
-}
-
-/// The fields of the schema `whole` that its shown part `before` hides, and that `after` shows without declaring them.
-fn revealed_fields(whole: &Value, before: &Value, after: &Value) -> Vec<String> {
-    let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
-    let mut open = VecDeque::from([(String::new(), [whole, before, after].map(Forms::new))]);
-    while let Some((place, [all, old, new])) = open.pop_front() {
-        let is_new = seen.insert((all.identity(), old.identity(), new.identity()));
-        if !is_new || all.is_empty() || new.is_empty() || old.is_free_form() {
-            continue;
-        }
-
-        open.push_back((below(&place, "*"), [all.unnamed(), old.unnamed(), new.unnamed()]));
-        for name in all.fields() {
-            let (was_shown, shown) = (old.member(name), new.member(name));
-            if was_shown.is_empty() && !shown.is_empty() && !new.declares(name) {
-                found.push(below(&place, name));
-            } else {
-                open.push_back((below(&place, name), [all.member(name), was_shown, shown]));
-            }
-        }
-    }
-    found
 }
 
 fn name_of(step: Step<'_>) -> Option<String> {
@@ -278,7 +302,7 @@ mod tests {
             (&tree(&one), &tree(&one), &[]),
             (&tree(&one), &tree(&two), &["/l/b"]),
         ] {
-            let found: Vec<String> = new_paths(before, after).iter().map(pointer).collect();
+            let found: Vec<String> = new_paths(Forms::new(before), Forms::new(after)).iter().map(pointer).collect();
             assert_eq!(found, expected, "{before} and {after}");
         }
     }
@@ -315,10 +339,10 @@ mod tests {
         };
         let (few, all) = (deployed(json!("id")), deployed(json!("anyone")));
         assert_eq!(
-            new_access(&few, &all),
+            new_access(&few, &all, &Terms::default()),
             [Change::warning("board", "anyone could newly set a presence and send broadcasts")]
         );
-        assert_eq!(new_access(&all, &few), []);
+        assert_eq!(new_access(&all, &few, &Terms::default()), []);
     }
 
     #[test]

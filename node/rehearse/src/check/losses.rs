@@ -4,10 +4,12 @@ use berth_node_entity::Registry;
 use berth_node_entity::access::Access;
 use berth_node_entity::indexes::Definition;
 use berth_node_entity::script::Change;
+use berth_node_entity::script::places::new_paths;
 use berth_shared::field_path::FieldPath;
+use berth_shared::schema::Forms;
 use serde_json::Value;
 
-use super::exposure::{HIDDEN, further_rules, new_paths, pointer, verb_of, who_of};
+use super::exposure::{HIDDEN, further_rules, pointer, verb_of, who_of};
 use crate::outline::{Outline, names};
 
 /// Warnings about the deployed kinds of `before` that clients get less of in `after`. It needs no data.
@@ -59,7 +61,8 @@ fn hidden_parts(whole: &str, before: &Value, after: &Value) -> Option<String> {
     }
 
     // The empty path only says that the whole value has got a schema.
-    let parts: Vec<_> = new_paths(after, before).iter().filter(|path| !path.is_empty()).map(pointer).collect();
+    let lost = new_paths(Forms::new(after), Forms::new(before));
+    let parts: Vec<_> = lost.iter().filter(|path| !path.is_empty()).map(pointer).collect();
     (!parts.is_empty()).then(|| format!("end users would no longer see {} of {whole}", parts.join(", ")))
 }
 

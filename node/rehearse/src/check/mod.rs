@@ -111,8 +111,8 @@ impl Checks {
             checks.plans.insert(name.to_owned(), plan);
         }
         for Change { kind, text, accept, .. } in &checks.combined.changes {
-            // The comparison of the declarations has reported the irreversible ones, for a rollback too.
-            let accept = accept.as_ref().filter(|name| !Change::is_irreversible(name));
+            // The comparison of the declarations has reported those that bind a rollback too.
+            let accept = accept.as_ref().filter(|name| !Change::binds_rollbacks(name));
             if let Some((kind, name)) = kind.as_ref().zip(accept).filter(|(it, _)| arguments.includes_kind(it)) {
                 checks.findings.add_to_kind(kind, checks.to_accept(Check::Declaration, text, name));
             }

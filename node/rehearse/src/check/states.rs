@@ -15,7 +15,7 @@ use crate::Error;
 use crate::difference::{self, Change, Side, named};
 use crate::findings::{Check, Finding, Level};
 use crate::folding::{self, Fault, Folded};
-use crate::judge::{self, Case, Harm};
+use crate::judge::{self, Case, Conversion, Harm};
 use crate::outline::Outline;
 
 /// An entity after its whole history.
@@ -44,13 +44,14 @@ pub(super) enum Before {
 impl Walk<'_> {
     pub(super) fn judge(&mut self, plan: &Plan, entity: Entity<'_>) -> Result<(), Error> {
         let (Entity { key, is_deleted, mut state, from_snapshot, mut before }, checks) = (entity, self.checks);
-        let mut is_migrated = false;
+        let mut outdated = None;
         if let (Some(script), Ok(stored)) = (plan.kind.script(), &state) {
             // Without a new deployment, the same scripts get the same states.
             if is_deleted || !checks.is_deploying() {
                 return Ok(());
             }
-            (before, is_migrated) = (self.before_deployment(plan, key, stored)?, script.is_outdated(stored));
+            before = self.before_deployment(plan, key, stored)?;
+            outdated = script.is_outdated(stored).then(|| stored.clone());
             state = self.migrated(script, key, stored)?;
             state.iter().for_each(|state| checks.find_broken_refinements((plan, script), key, state));
         }
@@ -82,9 +83,14 @@ impl Walk<'_> {
 
         let mut harm = Harm::default();
         if let Some((old, outline)) = before.zip(plan.before.as_ref()) {
-            let is_converted = is_migrated || plan.outline.refolds_after(outline);
+            let is_converted = outdated.is_some() || plan.outline.refolds_after(outline);
             if old.state != now.state {
-                checks.compare_with_previous((plan, outline, !is_converted), key, [&old.parse(), &now.parse()]);
+                let states = [old.parse(), now.parse()];
+                let states = states.each_ref();
+                checks.compare_with_previous((plan, outline, !is_converted), key, states);
+
+                let script = plan.kind.script().zip(outdated.as_ref());
+                checks.report_disclosures(key, &Conversion { outlines: [outline, &plan.outline], states, script });
             }
             harm = judge::harm(&Case {
                 outlines: [outline, &plan.outline],
@@ -189,13 +195,17 @@ impl Checks {
                 self.findings.add(key, Finding::new(Level::Error, Check::Index, text));
             }
         }
-        for field in plan.outline.member_fields().intersection(&before.member_fields()) {
-            let members = difference::principals_at(old, field);
-            if let Some(member) = difference::principals_at(new, field).difference(&members).next() {
-                let text = format!("further users would be in {field:?}, and get its rights");
-                let finding = self.review(key, Check::Access, &text, &format!("members/{field}"));
-                self.findings.add(key, finding.with_values((*member).to_owned()));
+    }
+
+    fn report_disclosures(&self, key: &EntityKey, conversion: &Conversion<'_>) {
+        match conversion.disclosures() {
+            Ok(found) => {
+                for (subject, value) in found {
+                    let finding = self.review(key, Check::Access, &Conversion::text_of(&subject), &subject);
+                    self.findings.add(key, finding.with_values(value));
+                }
             }
+            Err(error) => self.findings.add(key, Fault::from(error).finding(&conversion.outlines[1].description)),
         }
     }
 

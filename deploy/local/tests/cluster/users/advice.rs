@@ -1,7 +1,7 @@
 //! Follows the advice in refused queries literally, until they are answered.
 
 use berth_node::config::IndexConfig;
-use berth_shared::views::deployment_view::Upload;
+use berth_shared::views::release_view::Proposal;
 use berth_testkit::TestCluster;
 use serde_json::{Value, json};
 
@@ -27,8 +27,9 @@ async fn deploy_with(cluster: &TestCluster, access: &str, indexes: &[String], [s
             indexes: [{}], access: [{access}], shownState: ["owner", "topic", "tags"] }});"#,
         indexes.join(", ")
     );
-    let upload = Upload { modules: [("team.js".to_owned(), source)].into(), remove: Vec::new() };
-    assert!(cluster.gateways[0].deploy(upload).await.unwrap().complete);
+    let accept = vec!["team/read".to_owned()];
+    let proposal = Proposal { modules: [("team.js".to_owned(), source)].into(), accept, ..Proposal::default() };
+    assert!(cluster.gateways[0].deploy(proposal).await.unwrap().complete);
 }
 
 async fn started() -> TestCluster {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use berth_node::entity::Who::Anyone;
 use berth_node::entity::{Allow, Context, Decision, Entity, Registry, Retention};
-use berth_shared::views::deployment_view::Upload;
+use berth_shared::views::release_view::Proposal;
 use berth_testkit::TestCluster;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -36,8 +36,9 @@ async fn deploy(cluster: &TestCluster, more: &str) {
             access: [allow.run(["say"], "anyone"), allow.read("anyone")],
             shownState: ["owner", "topic"], shownEvents: ["said"], shownPast: true, {more} }});"#
     );
-    let upload = Upload { modules: [("card.js".to_owned(), source)].into(), remove: Vec::new() };
-    assert!(cluster.gateways[0].deploy(upload).await.unwrap().complete);
+    let accept = vec!["card/state/doorCode".to_owned(), "card/events/coded".to_owned()];
+    let proposal = Proposal { modules: [("card.js".to_owned(), source)].into(), accept, ..Proposal::default() };
+    assert!(cluster.gateways[0].deploy(proposal).await.unwrap().complete);
     let is_settled = async || Caller(cluster, "server").status("GET card?order=topic").await == 200;
     cluster.until("queries work", is_settled).await;
 }

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use berth_shared::views::deployment_view::Upload;
+use berth_shared::views::release_view::Proposal;
 use berth_testkit::TestCluster;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -56,9 +56,10 @@ const NARROWED: [(&str, &str); 2] = [
     ("@co.admins", "@co.guests"),
 ];
 
-fn upload(changes: &[(&str, &str)]) -> Upload {
+fn upload(changes: &[(&str, &str)]) -> Proposal {
     let source = changes.iter().fold(DESK.to_owned(), |source, (from, to)| source.replace(from, to));
-    Upload { modules: [("desk.js".to_owned(), source)].into(), remove: Vec::new() }
+    let accept = ["co/read", "co/state", "co.ticket/read", "co.ticket/run"].map(str::to_owned).into();
+    Proposal { modules: [("desk.js".to_owned(), source)].into(), accept, ..Proposal::default() }
 }
 
 async fn deploy(cluster: &TestCluster, changes: &[(&str, &str)]) {

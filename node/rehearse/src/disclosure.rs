@@ -1,0 +1,205 @@
+//! Finds what the migration of one state gives away: hidden values in shown fields, and further users in the fields of rules.
+//!
+//! A function `migrate` runs a second time, on a state whose hidden values are all replaced by others. A shown field that then
+//! has another value depends on hidden ones, whether it is a copy, a part or a sum of them. Other conversions cannot be tried
+//! like that, so their results are compared with the values that were known. Scripts block.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_node_entity::erased::{Error, Kind, State};
+use berth_node_entity::script::{MIGRATED, Migrate, ScriptKind};
+use berth_shared::schema::{Forms, Schema};
+use serde_json::Value;
+
+use crate::difference::{named, principals_at};
+use crate::leaves;
+use crate::outline::{Outline, names};
+use crate::view::View;
+
+const MEMBERS: &str = "members/";
+
+/// The sorted values of a state, by their pointers with `*` for keys and positions.
+type Places = BTreeMap<String, Vec<String>>;
+
+/// One entity whose state a release changes.
+#[derive(Debug)]
+pub struct Conversion<'a> {
+    /// The kind's declarations, before and after.
+    pub outlines: [&'a Outline; 2],
+    /// The entity's state, before and after.
+    pub states: [&'a Value; 2],
+    /// The script that has migrated the state, and the state as it is stored. `None` in Rust.
+    pub script: Option<(&'a ScriptKind, &'a State)>,
+}
+
+impl Conversion<'_> {
+    /// Returns the subjects for `--accept`, each with an example of a value. It fails only if no script can run now.
+    pub fn disclosures(&self) -> Result<BTreeMap<String, String>, Error> {
+        let [before, after] = self.outlines;
+        let [old, new] = self.states;
+        let mut found = BTreeMap::new();
+
+        for field in after.member_fields().intersection(&before.member_fields()) {
+            if let Some(member) = principals_at(new, field).difference(&principals_at(old, field)).next() {
+                found.insert(format!("{MEMBERS}{field}"), (*member).to_owned());
+            }
+        }
+
+        for view in View::all(before, after).iter().filter(|_| after.has_readers()) {
+            for (pointer, values) in self.moved_values(view)? {
+                let subject = view.name(&format!("state{}", pointer.trim_end_matches("/*")));
+                found.insert(subject, format!("{} has {}", named(&pointer), values.join(", ")));
+            }
+        }
+        Ok(found)
+    }
+
+    /// True if a migration between these releases can give anything away.
+    pub fn may_disclose(before: &Outline, after: &Outline) -> bool {
+        after.has_readers() || !after.member_fields().is_disjoint(&before.member_fields())
+    }
+
+    /// The sentence for one of the [subjects](Self::disclosures).
+    pub fn text_of(subject: &str) -> String {
+        if let Some(field) = subject.strip_prefix(MEMBERS) {
+            return format!("further users would be in {field:?}, and get its rights");
+        }
+        let within = subject.strip_prefix("state/").or_else(|| Some(subject.split_once("/state/")?.1));
+        let place = within.map_or_else(|| "the state".to_owned(), |within| format!("/{within}"));
+        format!("end users would see values at {place} that come from hidden data")
+    }
+
+    /// The places of the view whose new values come from hidden data.
+    fn moved_values(&self, view: &View<'_>) -> Result<Places, Error> {
+        let [old, new] = self.states;
+        let known = shown_places(old, &view.old_state());
+        let mut changed = shown_places(new, &view.new_state());
+        changed.retain(|pointer, values| known.get(pointer) != Some(values));
+        if changed.is_empty() {
+            return Ok(changed);
+        }
+
+        let Some((script, stored)) = self.script else {
+            let all = leaves::of(old, &Forms::new(self.outlines[0].state_schema()));
+            let all: BTreeSet<&String> = all.values().map(|leaf| &leaf.text).collect();
+            let known: BTreeSet<&String> = known.values().flatten().collect();
+            changed.retain(|_, values| values.iter().any(|value| all.contains(value) && !known.contains(value)));
+            return Ok(changed);
+        };
+
+        if script.definition().migrate == Migrate::Replay {
+            let mut events = names(&self.outlines[0].description["events"]);
+            if events.all(|name| name == MIGRATED || !view.old_event(name).is_empty()) {
+                return Ok(Places::new());
+            }
+        } else {
+            match self.migrate_with_other_values(view, script, stored) {
+                Ok(other) => {
+                    let other = shown_places(&other, &view.new_state());
+                    changed.retain(|pointer, values| other.get(pointer) != Some(values));
+                    return Ok(changed);
+                }
+                Err(error) if error.is_passing() => return Err(error),
+                // The function expects something of a hidden value that its substitute lacks.
+                Err(_) => {}
+            }
+        }
+
+        // Every value counts that users have not seen, and that is no constant of the code.
+        let initial = shown_places(&parse(&script.state_json(&script.initial())?), &view.new_state());
+        let known: BTreeSet<&String> = known.values().flatten().collect();
+        let all = leaves::of(&shown(new, &view.new_state()), &view.new_state());
+        let unknown = all.values().filter(|leaf| !leaf.is_default && !known.contains(&leaf.text));
+        let unknown: BTreeSet<&String> = unknown.map(|leaf| &leaf.masked).collect();
+        changed.retain(|pointer, values| unknown.contains(pointer) && initial.get(pointer) != Some(values));
+        Ok(changed)
+    }
+
+    fn migrate_with_other_values(&self, view: &View<'_>, script: &ScriptKind, stored: &State) -> Result<Value, Error> {
+        let real = parse(&script.state_json(stored)?);
+        let other = with_other_values(&real, &view.old_state(), &Forms::new(self.outlines[0].state_schema()));
+        if other == real {
+            return Ok(self.states[1].clone());
+        }
+        Ok(parse(script.migrate_in_place_of(stored, other.to_string())?.as_bytes()))
+    }
+}
+
+/// Kinds write only states that can be parsed.
+fn parse(json: &[u8]) -> Value {
+    serde_json::from_slice(json).unwrap_or_default()
+}
+
+fn shown_places(state: &Value, schema: &Forms<'_>) -> Places {
+    let mut places = Places::new();
+    for leaf in leaves::of(&shown(state, schema), schema).into_values() {
+        places.entry(leaf.masked).or_default().push(leaf.text);
+    }
+    places.values_mut().for_each(|values| values.sort_unstable());
+    places
+}
+
+/// The parts of a value that a schema describes.
+fn shown(value: &Value, schema: &Forms<'_>) -> Value {
+    match value {
+        _ if schema.is_empty() => Value::Null,
+        Value::Object(members) => {
+            let each = members.iter().map(|(name, member)| (name, member, schema.member(name)));
+            let described = each.filter(|(_, _, schema)| !schema.is_empty());
+            described.map(|(name, member, schema)| (name.clone(), shown(member, &schema))).collect()
+        }
+        Value::Array(items) => {
+            let schema = schema.items();
+            items.iter().map(|item| shown(item, &schema)).collect()
+        }
+        other => other.clone(),
+    }
+}
+
+/// Replaces all that the schema `shown` lacks. The substitutes keep the form of the values, so that code can still work on them.
+fn with_other_values(value: &Value, shown: &Forms<'_>, whole: &Forms<'_>) -> Value {
+    match value {
+        Value::Object(members) => {
+            let replace = |(name, member): (&String, &Value)| {
+                let member_shown = shown.member(name);
+                let member_whole = whole.member(name);
+                let is_hidden_key = member_shown.is_empty() && !member_whole.is_empty() && !whole.declares(name);
+                let key = if is_hidden_key { other_text(name) } else { name.clone() };
+                (key, with_other_values(member, &member_shown, &member_whole))
+            };
+            members.iter().map(replace).collect()
+        }
+        Value::Array(items) => {
+            let item_shown = shown.items();
+            let item_whole = whole.items();
+            // The length of a hidden list is hidden too.
+            let further = items.first().filter(|_| shown.is_empty());
+            items.iter().chain(further).map(|item| with_other_values(item, &item_shown, &item_whole)).collect()
+        }
+        _ if !shown.is_empty() => value.clone(),
+        Value::Null => Value::Null,
+        Value::Bool(flag) => Value::Bool(!flag),
+        Value::Number(_) | Value::String(_) => {
+            let mut listed = whole.iter().filter_map(Schema::listed).flatten();
+            let other = || value.as_str().map_or_else(|| other_number(value), |text| other_text(text).into());
+            listed.find(|listed| *listed != value && !listed.is_null()).cloned().unwrap_or_else(other)
+        }
+    }
+}
+
+fn other_number(number: &Value) -> Value {
+    Value::from(1 + u8::from(*number == 1))
+}
+
+/// A text with other letters and digits, and the same punctuation. A date stays a valid one.
+fn other_text(text: &str) -> String {
+    let is_date = text.split_once('-').is_some_and(|(year, _)| year.len() == 4 && year.parse::<u16>().is_ok());
+    let other = |sign: char| match sign {
+        '0'..='9' => '1',
+        _ if is_date || !sign.is_alphabetic() => sign,
+        'x' => 'y',
+        _ => 'x',
+    };
+    let other: String = text.chars().map(other).collect();
+    if other == text { other + "1" } else { other }
+}
