@@ -102,6 +102,20 @@ async fn an_empty_cluster_is_never_served() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_gateway_without_a_name_asks_for_its_restart() {
+    for (data, words) in [("empty", "restart the gateways"), ("restored", "Restart the gateways")] {
+        let (seams, old, _gateway) = start(Config { cluster_id: None, ..config(&[FIRST]) }).await;
+        drop(old);
+        pass(&seams, 1).await;
+        let new = new_node(&seams, FIRST, ClusterId::new(None, 2)).await;
+        new.handler.is_restored.store(data == "restored", Ordering::Relaxed);
+        pass(&seams, 15).await;
+        assert_eq!((add(&seams).await, new.asked()), (503, 0));
+        assert_reports(&seams, data, words).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn strangers_are_never_followed() {
     let unnamed = Config { cluster_id: None, ..config(&[FIRST]) };
     for (config, other) in [(config(&[FIRST]), cluster("bank", 2)), (unnamed, cluster("shop", 2))] {

@@ -73,8 +73,8 @@ pub(crate) struct Connections {
     lost: AtomicBool,
     /// Why the gateway follows none of the clusters at its seeds, while its own is gone.
     refusal: Mutex<Option<String>>,
-    /// The empty cluster that has taken the place of the gateway's own.
-    empty_successor: Mutex<Option<successor::Replacement>>,
+    /// The cluster that has taken the place of the gateway's own, if the gateway must not follow it.
+    unfollowed: Mutex<Option<successor::Replacement>>,
     census: Mutex<Census>,
     /// True while the census forbids serving.
     is_mixed: AtomicBool,
@@ -169,7 +169,7 @@ impl Connections {
             routable: tokio::sync::watch::Sender::new(Routing::NoCluster),
             lost: AtomicBool::new(false),
             refusal: Mutex::new(None),
-            empty_successor: Mutex::new(None),
+            unfollowed: Mutex::new(None),
             census: Mutex::default(),
             is_mixed: AtomicBool::new(false),
             results: Mutex::default(),
@@ -184,9 +184,7 @@ impl Connections {
         seams.spawner.spawn(count::remind(Arc::downgrade(&connections), seams.clone()));
         seams.spawner.spawn(detours::maintain(Arc::downgrade(&connections), seams.clone()));
         seams.spawner.spawn(results::report(Arc::downgrade(&connections), seams.clone()));
-        if connections.config.installation.is_some() {
-            seams.spawner.spawn(successor::follow(Arc::downgrade(&connections), seams.clone()));
-        }
+        seams.spawner.spawn(successor::follow(Arc::downgrade(&connections), seams.clone()));
         connections
     }
 

@@ -1,7 +1,7 @@
 //! Follows a new cluster of the same installation when the gateway's own cluster is gone, as after the loss of all node pods.
 //!
-//! 1. Only a gateway with a configured installation looks for a successor, and only at its seeds. The greeting checks the
-//!    installation and the peer credential, exactly as at the gateway's start.
+//! 1. It looks for a successor only at its seeds. The greeting checks the installation and the peer credential, exactly as at the
+//!    gateway's start. Without a configured installation, any cluster could pass that, so the gateway only reports what it finds.
 //! 2. It stays with its cluster while any node of that is connected.
 //! 3. It never returns to a cluster that it has left, so requests do not alternate between two histories.
 //! 4. It follows only a cluster that was restored. An empty one would answer as if no entity had ever existed, so the gateway serves
@@ -51,6 +51,8 @@ pub(crate) struct Replacement {
     new: ClusterId,
     /// True if the new cluster began with an archive.
     pub(crate) is_restored: bool,
+    /// True if the gateway has an installation's name, by which it knows a successor from a stranger.
+    is_named: bool,
 }
 
 /// Connections to the seeds that accept any cluster of the installation. No client's request uses them.
@@ -77,7 +79,7 @@ pub(super) async fn follow(connections: Weak<Connections>, seams: Seams) {
         let Some(ours) = snapshot.cluster.filter(|_| !snapshot.reaches_cluster()) else {
             (connected_at, search) = (now, None);
             connections.note_refusal(None);
-            connections.note_empty(None);
+            connections.note_unfollowed(None);
             continue;
         };
         let absence = now.since(connected_at);
@@ -89,9 +91,11 @@ pub(super) async fn follow(connections: Weak<Connections>, seams: Seams) {
         let chosen = choose(ours, &snapshot.succession.former, reports);
         connections.note_refusal(chosen.as_ref().err());
         let Ok(Some(found)) = chosen else { continue };
-        let replacement = Replacement { old: ours, new: found.cluster, is_restored: found.is_restored };
-        connections.note_empty((!found.is_restored).then_some(replacement));
-        if found.is_restored && (silent == 0 || absence >= UNREACHABLE_AFTER) {
+        let is_named = connections.config.installation.is_some();
+        let replacement = Replacement { old: ours, new: found.cluster, is_restored: found.is_restored, is_named };
+        let may_follow = is_named && found.is_restored;
+        connections.note_unfollowed((!may_follow).then_some(replacement));
+        if may_follow && (silent == 0 || absence >= UNREACHABLE_AFTER) {
             connections.replace(replacement, found);
             (connected_at, search) = (seams.clock.now(), None);
         }
@@ -162,13 +166,13 @@ impl Search {
 }
 
 impl Connections {
-    /// The empty cluster that the gateway does not follow, or else the latest change of its cluster, if there was one.
+    /// The cluster that the gateway does not follow, or else the latest change of its cluster, if there was one.
     pub(crate) fn replacement(&self) -> Option<Replacement> {
-        self.empty_successor.lock().or(self.snapshot.load().succession.last)
+        self.unfollowed.lock().or(self.snapshot.load().succession.last)
     }
 
-    fn note_empty(&self, replacement: Option<Replacement>) {
-        let before = std::mem::replace(&mut *self.empty_successor.lock(), replacement);
+    fn note_unfollowed(&self, replacement: Option<Replacement>) {
+        let before = std::mem::replace(&mut *self.unfollowed.lock(), replacement);
         if let Some(replacement) = replacement.filter(|_| before != replacement) {
             tracing::error!("{replacement}");
         }
@@ -205,10 +209,18 @@ impl Connections {
 
 impl fmt::Display for Replacement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { old, new, is_restored } = self;
-        let consequence = match is_restored {
-            true => "It was restored from an archive, and lacks the writes that were not archived",
-            false => {
+        let Self { old, new, is_restored, is_named } = self;
+        let consequence = match (is_restored, is_named) {
+            (true, true) => "It was restored from an archive, and lacks the writes that were not archived",
+            (true, false) => {
+                "It was restored from an archive. This gateway has no cluster_id, so it follows no other cluster, and serves no \
+                 requests. Restart the gateways"
+            }
+            (false, false) => {
+                "It began EMPTY, without any entity of the former one, so this gateway serves no requests. Start the nodes on the \
+                 former disks. Or restart the gateways, after a restore or to go on without the data"
+            }
+            (false, true) => {
                 "It began EMPTY, without any entity of the former one, so this gateway serves no requests. Start the nodes on the \
                  former disks, or restore an archive. To go on without the data, restart the gateways"
             }
