@@ -185,7 +185,7 @@ impl NodeContext {
             cluster,
             checks: checks::new(node, &standing, (&journal, &store), &replicas, &gatherer, &clock),
             stored_identity: Arc::new(StoredIdentity::new(&node.disk, standing.identity.clone())),
-            deployments: deployments(node, &standing),
+            deployments: deployments(node, &standing, &versions),
             load: load_reporter(node, &links, &store),
             penalties: Keeper::new(&node.disk, &node.program, clocks::corrected(seams, &clock)),
             calls: Operations::new(links.clone(), node.endpoints.clone(), seams.clone()),
@@ -331,6 +331,7 @@ fn standing(node: &Node, identity: Identity, links: Links) -> Arc<Standing> {
         is_integrated: AtomicBool::new(false),
         leaves: AtomicBool::new(false),
         votes: Mutex::default(),
+        failed_in_removal: Mutex::default(),
         stops: AtomicBool::new(false),
         facts_changed: Arc::default(),
         identity,
@@ -338,12 +339,13 @@ fn standing(node: &Node, identity: Identity, links: Links) -> Arc<Standing> {
     })
 }
 
-fn deployments(node: &Node, standing: &Standing) -> Arc<Deployments> {
+fn deployments(node: &Node, standing: &Standing, versions: &NodeVersions) -> Arc<Deployments> {
     Arc::new(Deployments {
         program: node.program.clone(),
         ability: standing.ability.clone(),
         config: node.config.clone(),
         links: standing.links.clone(),
+        committed: versions.committed.clone(),
         turn: tokio::sync::Mutex::default(),
         seams: node.seams.clone(),
     })

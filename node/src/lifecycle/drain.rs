@@ -19,7 +19,7 @@ use berth_shared::views::report::NodeState;
 
 use super::stage::Stage;
 use super::standing::Standing;
-use super::succession::{Succession, Votes, has_newcomer};
+use super::succession::{Succession, Votes, has_newcomer, nodes_needed};
 use crate::cluster::membership::Member;
 use crate::cluster::plan::Plan;
 use crate::config::ClusterConfig;
@@ -89,6 +89,7 @@ fn decide_on_votes(standing: &Standing, succession: &mut Succession, now: BootIn
     let Some(plan) = standing.links.plans.newest() else { return };
     let members = standing.links.gossip.members().borrow().clone();
     let votes = succession.look(&plan, &members, now);
+    *standing.failed_in_removal.lock() = succession.failed(&members);
     if std::mem::replace(&mut *standing.votes.lock(), votes) != votes {
         if votes == Votes::GivenUp {
             tracing::warn!(
@@ -117,20 +118,31 @@ pub(crate) fn obstacle(standing: &Standing) -> Option<String> {
              its `region` or a new one. Or, to give up that protection, first remove `region` from all nodes"
         ));
     }
-    if *standing.votes.lock() == Votes::KeptAfterFailure && standing.links.hosted().next().is_some() {
-        return Some(format!(
-            "node {node} cannot finish its drain: another node has failed meanwhile, so none is left to take its replicas. Start that \
-             node or a new one. Or, to go on with fewer nodes, end this one with SIGINT, start it, and drain it again"
-        ));
-    }
+
     let members = standing.links.gossip.members().borrow().clone();
     let others = members.iter().filter(|member| member.node != node && member.suspected.is_none());
     let staying = others.filter(|member| member.facts.state != NodeState::Leaving).count();
+    let failed = *standing.failed_in_removal.lock();
+    let new_nodes = match nodes_needed(&plan, staying, failed) {
+        0 | 1 => "another node".to_owned(),
+        count => format!("{count} more nodes"),
+    };
+    let remedy = match failed {
+        0 => format!("Start {new_nodes}"),
+        _ => format!("Bring back what has failed, or start {new_nodes}"),
+    };
+
+    if *standing.votes.lock() == Votes::KeptAfterFailure && standing.links.hosted().next().is_some() {
+        return Some(format!(
+            "node {node} cannot finish its drain: another node has failed meanwhile, so none is left to take its replicas. \
+             {remedy}. Or, to go on with fewer nodes, end this one with SIGINT, start it, and drain it again"
+        ));
+    }
     let (copies, needed) = (plan.replicas, plan.majority());
-    (staying < needed && !plan.hosted_by(node).is_empty()).then(|| {
+    (staying < needed && left(standing) > 0).then(|| {
         format!(
             "node {node} cannot finish its drain: the cluster keeps {needed} nodes, a majority of its {copies} copies \
-             (cluster.replicas), and only {staying} would remain. Start another node. Or, to go on with fewer, stop all writes, end \
+             (cluster.replicas), and only {staying} would remain. {remedy}. Or, to go on with fewer, stop all writes, end \
              this node with a second SIGTERM, and run `berth recover` on a node that remains"
         )
     })
@@ -260,7 +272,7 @@ fn founds(standing: &Standing) -> bool {
 }
 
 /// Number of replicas that are here or planned here, whichever is more.
-fn left(standing: &Arc<Standing>) -> usize {
+fn left(standing: &Standing) -> usize {
     let planned = standing.links.plans.newest().map_or(0, |plan| plan.hosted_by(standing.links.node).len());
     standing.links.hosted().count().max(planned)
 }

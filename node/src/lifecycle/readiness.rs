@@ -184,14 +184,18 @@ fn outdated(node: NodeId, plan: &Plan, members: &Members) -> Option<String> {
     Some(format!("the node at {} knows a newer plan", ahead.facts.address))
 }
 
-/// Returns what the cluster as a whole still lacks, as far as gossip knows. It lacks nothing when no node is leaving, all
+/// Returns what the cluster as a whole still lacks, as far as gossip knows. It lacks nothing when no node is about to leave, all
 /// follow the same plan, and every shard has an owner and its full number of voters, all live. Pure.
 fn unsettled(node: NodeId, plan: &Plan, members: &Members) -> Option<String> {
     if !plan.members().iter().any(|member| member.node == node) {
         return Some("the plan does not name this node yet".to_owned());
     }
     let live: Vec<&Member> = members.iter().filter(|member| member.suspected.is_none()).collect();
-    if let Some(leaving) = live.iter().find(|member| member.facts.state == NodeState::Leaving) {
+    // A node that keeps its votes for want of a successor stays until another one starts, which may wait for this one.
+    let is_short = plan.members().len() < plan.replicas.into();
+    let awaits_successor = |member: &Member| is_short && !plan.names(member.node) && !member.facts.gives_up_votes;
+    let leaves = |member: &&&Member| member.facts.state == NodeState::Leaving && !awaits_successor(member);
+    if let Some(leaving) = live.iter().find(leaves) {
         return Some(format!("the node at {} leaves", leaving.facts.address));
     }
     let is_live = |node: NodeId| live.iter().any(|member| member.node == node);

@@ -47,6 +47,8 @@ pub(crate) struct Standing {
     /// Set once the node is to drain, and never reset.
     pub(crate) leaves: AtomicBool,
     pub(crate) votes: Mutex<Votes>,
+    /// The number of other nodes that have failed during this node's removal.
+    pub(crate) failed_in_removal: Mutex<usize>,
     /// Set once the node hands over its shards before a stop, and never reset.
     pub(crate) stops: AtomicBool,
     /// Wakes the announcer, so that a change is published at once.

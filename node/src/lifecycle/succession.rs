@@ -58,6 +58,20 @@ impl Succession {
             Votes::Kept
         }
     }
+
+    /// The number of other nodes that were there during the drain, and have failed.
+    pub(super) fn failed(&self, members: &Members) -> usize {
+        let is_heard = |node: NodeId| members.get(node).is_some_and(|member| member.suspected.is_none());
+        self.others.values().filter(|node| !is_heard(**node)).collect::<BTreeSet<_>>().len()
+    }
+}
+
+/// The number of new nodes that a drain needs, if `staying` others run and `failed` ones have failed during it. A majority is
+/// enough only while the cluster is meant to have fewer nodes than replicas, and new nodes end that.
+pub(super) fn nodes_needed(plan: &Plan, staying: usize, failed: usize) -> usize {
+    let replicas = usize::from(plan.replicas);
+    let least = plan.majority().max(staying);
+    (if least + failed >= replicas { replicas } else { least }).saturating_sub(staying)
 }
 
 /// True if a node is there that the next plan will add.

@@ -190,3 +190,27 @@ async fn replicas_that_are_given_away_answer_no_reads() {
     assert_eq!(cluster.node(2).parts().len(), usize::from(SHARDS));
     assert_eq!(answered().await, 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_removal_and_a_failure_need_two_new_nodes() {
+    let mut cluster = Cluster::start(3, short_waits).await;
+    cluster.node(2).drain();
+    cluster.pass(5).await;
+    cluster.stop(1).await;
+    cluster.pass(10).await;
+    let advice = cluster.findings(0, "drain-blocked").await;
+    assert!(advice.iter().any(|text| text.contains("start 2 more nodes")), "{advice:?}");
+
+    cluster.join().await;
+    cluster.until("the first new node is ready", async || cluster.node(3).is_ready()).await;
+    let replicas = cluster.node(3).report().unwrap().replicas;
+    let mut running: Vec<_> = cluster.running().map(|node| node.node).collect();
+    running.sort_unstable();
+    assert!(replicas.iter().all(|replica| replica.voters == running), "{replicas:?}");
+    let advice = cluster.findings(0, "drain-blocked").await;
+    assert!(advice.iter().any(|text| text.contains("start another node")), "{advice:?}");
+
+    cluster.join().await;
+    assert!(cluster.ends_within(40, cluster.node(2).left()).await);
+    cluster.assert_voters(3);
+}
