@@ -343,8 +343,13 @@ fn what_a_cluster_waits_for_is_named() {
     let since = "2025-12-31T23:59:52.000Z";
     assert_eq!(waits(|_| ()), [""; 0]);
     let silent = waits(|seen| seen.cluster.members[2].suspected_since = Some(since.to_owned()));
-    let text = "a heartbeat from node 0000000000000003, silent for 8 s; if it stays silent, other nodes will take over its 4 replicas";
+    let text = "a heartbeat from node 0000000000000003, silent for 8 s; it is not replaced before a new node can take its place";
     assert_eq!(silent, [text]);
+    let with_spare = waits(|seen| {
+        seen.cluster.members[2].suspected_since = Some(since.to_owned());
+        seen.cluster.members.push(member(4, NodeState::Ready));
+    });
+    assert!(with_spare[0].ends_with("if it stays silent, other nodes will take over its 4 replicas"), "{with_spare:?}");
     assert_eq!(
         waits(|seen| seen.cluster.members[2].answered = false),
         ["an answer from node 0000000000000003 at n3:7400"]

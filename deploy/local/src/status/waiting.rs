@@ -124,6 +124,22 @@ fn has_all_planned(seen: &Seen) -> bool {
     })
 }
 
+/// True if each shard of `node` has a node that could take its place: one that runs, stays, has room, and lacks that shard.
+fn has_successors(seen: &Seen, node: NodeId) -> bool {
+    let is_full = |member: &MemberView| {
+        seen.findings().iter().any(|finding| finding.is(Code::NoRoomForReplicas) && finding.is_at(&member.address))
+    };
+    let is_able = |member: &&MemberView| {
+        member.answered
+            && member.suspected_since.is_none()
+            && member.state != Some(NodeState::Leaving)
+            && !is_full(member)
+    };
+    let able: Vec<NodeId> = seen.cluster.members.iter().filter(is_able).filter_map(|member| member.id).collect();
+    let mut held = seen.groups().filter(|(_, group)| group.replicas.contains(&node));
+    held.all(|(_, group)| able.iter().any(|other| !group.replicas.contains(other)))
+}
+
 fn of_member(seen: &Seen, counts: &Counts, member: &MemberView) -> Option<String> {
     let Some(node) = member.id else { return Some(format!("an answer from {}", member.address)) };
     let (held, planned) = (counts.held.get(&node).copied(), counts.planned.get(&node).copied());
@@ -133,7 +149,10 @@ fn of_member(seen: &Seen, counts: &Counts, member: &MemberView) -> Option<String
         let then = match held {
             0 => "it holds nothing".to_owned(),
             _ if needs_it(seen, node) => "shards without a quorum need it".to_owned(),
-            _ if is_needed_by_regions(seen, node) || (planned.is_none() && has_all_planned(seen)) => {
+            _ if is_needed_by_regions(seen, node)
+                || !has_successors(seen, node)
+                || (planned.is_none() && has_all_planned(seen)) =>
+            {
                 "it is not replaced before a new node can take its place".to_owned()
             }
             held => format!("if it stays silent, other nodes will take over its {}", counted(held, "replica")),
