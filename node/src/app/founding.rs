@@ -125,6 +125,7 @@ fn restore<'a>(node: &'a Node, context: &'a NodeContext, meter: Meter) -> Restor
         residency: &context.residency,
         replicas: &context.replicas,
         later_erasures: &node.later_erasures,
+        notices: &context.standing.notices,
         meter,
         seams: &node.seams,
     }

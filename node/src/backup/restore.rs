@@ -6,6 +6,7 @@ use std::time::Duration;
 use berth_shared::ids::{ClusterId, NodeId, ReplicaId, ShardId};
 use berth_shared::progress::{Meter, Unit, Work};
 use berth_shared::seam::Seams;
+use berth_shared::views::finding::Code;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -20,6 +21,7 @@ use crate::config::{self, Config};
 use crate::disk::Disk;
 use crate::entity::{Registry, Timestamp};
 use crate::error::Error;
+use crate::health::notices::Notices;
 use crate::journal::Journal;
 use crate::links::Links;
 use crate::replicas::Replicas;
@@ -38,6 +40,8 @@ pub(crate) const WHOLE: &str = "restored.redb";
 /// Interval between looks at what the other founders have found, and between log lines about it.
 const AGREE_INTERVAL: Duration = Duration::from_millis(50);
 const SAY_INTERVAL: Duration = Duration::from_secs(10);
+/// Time for which `berth status` tells that the cluster has taken over an archive.
+const TAKEOVER_SHOWN_FOR: Duration = Duration::from_hours(24);
 
 /// A founder's part in the beginning of a cluster.
 pub(crate) struct Restore<'a> {
@@ -58,6 +62,7 @@ pub(crate) struct Restore<'a> {
     pub(crate) replicas: &'a Arc<Replicas>,
     /// Receives the report.
     pub(crate) later_erasures: &'a Mutex<LaterErasures>,
+    pub(crate) notices: &'a Notices,
     /// Receives the progress.
     pub(crate) meter: Meter,
     pub(crate) seams: &'a Seams,
@@ -134,7 +139,27 @@ impl Restore<'_> {
         }
         let ancestors =
             Box::pin(copies::note_ancestors(archives, &source, self.cluster, agreed.is_copy, until_micros)).await?;
+        if let Some(written) = archives.written.as_ref().filter(|_| !agreed.is_copy)
+            && source.is_archived_in(written).await?
+        {
+            self.report_takeover(&source);
+        }
         Ok(Some(Original { source, is_copied: agreed.is_copy, ancestors }))
+    }
+
+    /// A drill with the settings of a stopped cluster looks like the loss of that one's disks, so it cannot be refused.
+    fn report_takeover(&self, source: &Source) {
+        let text = format!(
+            "this cluster began with the backup of cluster {} in its own archive.url, and has taken over that archive. If it is \
+             only a drill, stop it, and move its folder {} out of the archive",
+            source.cluster(),
+            self.cluster
+        );
+        tracing::warn!("{text}");
+
+        let clock = self.seams.clock.clone();
+        let until = clock.now() + TAKEOVER_SHOWN_FOR;
+        self.notices.add(Code::ArchiveTakenOver, move || (clock.now() < until).then(|| text.clone()));
     }
 
     /// A wait never counts as stalled, but what follows it may.

@@ -108,6 +108,9 @@ async fn a_copy_of_an_idle_cluster_is_held_until_released() {
     copy.call("a", json!({})).await;
     copy.assert_held(true).await;
     assert_eq!(copy.sync("repaired", "operator-1").await.status, 200);
+    for cluster in [&original, &copy] {
+        assert!(!cluster.admin("GET", "/v1/cluster").await.text().contains("archive-taken-over"));
+    }
 
     // Neither a split, nor a restart, nor the end of the original releases it.
     original.cluster.shutdown().await;
@@ -142,6 +145,7 @@ async fn a_copy_never_shares_a_running_archive() {
     lost.pass(5).await;
     lost.cluster.shutdown().await;
     running.begin().await;
+    assert!(running.admin("GET", "/v1/cluster").await.text().contains("has taken over that archive"));
 
     // The second reads a cluster that has ended, but would write beside its successor.
     earlier.configure(|config| config.archive.restore = Some(Restore::Time(then)));

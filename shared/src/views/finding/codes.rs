@@ -62,7 +62,7 @@ codes! {
     TokensRefused: "tokens-refused", Critical, "token-keys.md#all-tokens-get-401";
     /// A certificate has expired.
     CertificateExpired: "certificate-expired", Critical, "certificates.md";
-    /// Most disks of a shard are nearly full, so its commands are refused.
+    /// Too few nodes of a shard run and have room on their disks, so its commands are refused.
     NoRoomForWrites: "no-room-for-writes", Critical, "full-disk.md";
     /// The limit of idempotency keys is reached, so commands are refused.
     IdempotencyKeysFull: "idempotency-keys-full", Critical, "sizing.md";
@@ -214,6 +214,8 @@ codes! {
 
     /// Shards do not serve yet, because they are being restored from the archive.
     Restoring: "restoring", Info, "restore.md#follow-a-restore";
+    /// Within the last day, the cluster has restored the backup in its own archive, and has taken that archive over.
+    ArchiveTakenOver: "archive-taken-over", Info, "restore.md#a-new-cluster-claims-its-archive";
     /// An address without replicas does not answer.
     AddressSilent: "address-silent", Info, "unreachable.md";
     /// A node is about to stop.

@@ -46,7 +46,12 @@ pub fn diagnose(evidence: Evidence<'_>) -> Vec<Finding> {
     }
     for finding in evidence.reported.into_iter().filter(|finding| !finding.is(Code::ReplicasDiffer)) {
         // Every node reports these.
-        let is_common = finding.is_any(&[Code::CommandPenalized, Code::KindPenalized, Code::KindsUnguarded]);
+        let is_common = finding.is_any(&[
+            Code::CommandPenalized,
+            Code::KindPenalized,
+            Code::KindsUnguarded,
+            Code::ArchiveTakenOver,
+        ]);
         let finding = if is_common { Finding { node: None, ..finding } } else { finding };
         if !is_common || !findings.contains(&finding) {
             findings.push(finding);
@@ -91,12 +96,15 @@ impl Evidence<'_> {
         let reports: Vec<&Finding> = self.reported.iter().filter(|finding| finding.is(Code::DiskFull)).collect();
         let is_full = |member: &&MemberView| reports.iter().any(|finding| finding.is_at(&member.address));
         let full: Vec<NodeId> = self.cluster.members.iter().filter(is_full).filter_map(|member| member.id).collect();
+        let answers =
+            |node: NodeId| self.cluster.members.iter().any(|member| member.id == Some(node) && member.answered);
         let mut shards = self.select(|group| {
-            2 * group.replicas.iter().filter(|node| full.contains(node)).count() > group.replicas.len()
+            let with_room = group.replicas.iter().filter(|node| answers(**node) && !full.contains(node));
+            group.replicas.iter().any(|node| full.contains(node)) && 2 * with_room.count() <= group.replicas.len()
         });
         shards.retain(|shard| *shard != SYSTEM);
         about(Code::NoRoomForWrites, shards, |shards| {
-            format!("most disks of {shards} are nearly full, so commands there are refused")
+            format!("too few nodes of {shards} run and have room on their disks, so commands there are refused")
         })
     }
 

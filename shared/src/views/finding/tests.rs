@@ -175,6 +175,10 @@ fn full_disks_are_critical_in_a_majority() {
     assert_eq!(codes(&cluster), ["disk-full"]);
     cluster.findings.push(Code::DiskFull.finding("").at("n3:1"));
     assert_eq!(codes(&cluster), ["no-room-for-writes", "disk-full", "disk-full"]);
+
+    let mut two = answering(&[1, 2], Some(1));
+    two.findings.push(Code::DiskFull.finding("").at("n2:1"));
+    assert!(findings(&two).iter().any(|finding| finding.is(Code::NoRoomForWrites)), "the third node is away");
 }
 
 #[test]
