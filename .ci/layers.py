@@ -15,7 +15,7 @@ ROOT = Path(__file__).resolve().parent.parent
 SOURCES = ROOT / "node/shard/src"
 # From the bottom up. `lib.rs` holds them together, and belongs to none.
 LAYERS = [
-    ["state", "group", "work", "derived", "kinds", "reports"],
+    ["state", "group", "caretaker", "work", "derived", "kinds", "reports"],
     ["reads"],
     ["executor", "metrics"],
     ["messaging", "maintenance", "table"],

@@ -21,10 +21,11 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use berth_node_shard::Shard;
+use berth_node_shard::caretaker::Caretaker;
 use berth_node_shard::group::{
     Change, ChangeError, ConfirmedMembership, Done, Group, Observed, Proposed, Staleness, Status,
 };
+use berth_node_shard::{SYSTEM_SHARD, Shard};
 use berth_node_storage::journal::Journal;
 use berth_node_storage::record::Batch;
 use berth_node_transport::peers::Peers;
@@ -40,6 +41,7 @@ use super::campaign::{Campaigner, View, rank};
 use super::candidacy::Candidacy;
 use super::inbox::{Arrived, Heard};
 use super::intake::Intake;
+use super::interregnum::Interregnum;
 use super::last_copy::{self, LastCopy};
 use super::leadership::Leadership;
 use super::membership::meet;
@@ -87,6 +89,7 @@ pub(super) struct RaftGroup<R: Runtime> {
     pub(super) replica: ReplicaId,
     pub(super) raft: RaftOf<R>,
     metrics: WatchReceiverOf<Types<R>, openraft::metrics::RaftServerMetrics<Types<R>>>,
+    interregnum: Arc<Interregnum>,
     machine: Arc<Shard>,
     journal: Journal,
     founder: Founder,
@@ -328,6 +331,8 @@ impl<R: Runtime> Paced for RaftGroup<R> {
             (Vote::from_raft::<R>(&metrics.vote), metrics.state.is_leader())
         };
         self.meet_members();
+        let awaits_blank = leads && self.term().is_none() && !self.leadership.is_revoked(vote.term);
+        self.interregnum.look((awaits_blank && self.shard != SYSTEM_SHARD).then_some(vote.term), now);
         if leads && heartbeat && !self.stands_aside() {
             self.trigger("a heartbeat", self.raft.trigger().heartbeat());
         }
@@ -397,6 +402,17 @@ impl<R: Runtime> Group for RaftGroup<R> {
 
     fn confirm(&self, term: Term) -> BoxFuture<'_, bool> {
         Box::pin(self.confirm_leadership(term))
+    }
+
+    fn caretaker(&self) -> Option<Arc<Caretaker>> {
+        self.interregnum.caretaker().filter(|caretaker| self.leadership.is_granted(caretaker.term))
+    }
+
+    fn confirm_caretaker(&self, term: Term) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let answered = self.leadership.acknowledged_since(term, self.seams.clock.now());
+            self.seams.spawner.timeout(self.seams.time(CONFIRM_MAX), answered).await.is_some()
+        })
     }
 
     fn transfer(&self, to: NodeId) -> BoxFuture<'_, bool> {

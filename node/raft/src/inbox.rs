@@ -22,7 +22,7 @@ use berth_shared::round_trip::ELECTION_TIMEOUT;
 use berth_shared::seam::{BootInstant, Seams};
 
 use super::check::{self, Ours};
-use super::intake::Intake;
+use super::intake::{Intake, NO_ROOM};
 use super::last_copy::LastCopy;
 use super::message::{Answer, Append, Appended, Payload, Request, Transferred, Vote};
 use super::staleness::StalenessBounds;
@@ -274,7 +274,7 @@ impl<R: Runtime> Inbox<R> {
         // Elections and changes of members need next to no room, and go on.
         let has_batches = append.entries.iter().any(|entry| matches!(entry.payload, Payload::Batch(_)));
         if has_batches && !self.intake.admit_entries(self.shard, message.len() as u64, self.seams.clock.now()) {
-            answer(reply, &failed("the disk of this replica has no room for the entries"));
+            answer(reply, &failed(NO_ROOM));
             return None;
         }
         let request = match append.to_raft::<R>(message) {
@@ -295,6 +295,7 @@ impl<R: Runtime> Inbox<R> {
             self.writes.begin(arrived_at);
             (self.writes.clone(), self.seams.clock.clone())
         });
+        let admitted = has_batches.then(|| (self.intake.clone(), self.shard));
         let mut handing_over: Answering = Box::pin(async move {
             let result = raft.append_entries(request).await;
             if let Some((writes, clock)) = write {
@@ -305,6 +306,9 @@ impl<R: Runtime> Inbox<R> {
                 Ok(result) => Answer::from_append::<R>(&result, last),
                 Err(error) => return answer(reply, &failed(error)),
             };
+            if let (Answer::Append(Appended::Success), Some((intake, shard))) = (&appended, admitted) {
+                intake.note_stored(shard);
+            }
             if !matches!(appended, Answer::Append(Appended::HigherVote(_))) {
                 heard.note(arrived_at, leader, term, committed);
                 if let Some(staleness) = staleness {

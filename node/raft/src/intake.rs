@@ -3,6 +3,9 @@
 //! Nobody knows a snapshot's size in advance. So the store refuses the chunk that does not fit, and the shard then waits until there
 //! is more room than that attempt had. While room is scarce, snapshots come one at a time, or each would keep the others from ending.
 //!
+//! On a low disk, a snapshot that replaces old data may use a part of the reserve. Otherwise an erasure could never free room there,
+//! because the replica would have to store all earlier entries first.
+//!
 //! A node with data takes an additional replica only if that leaves headroom for commands. A node that is being filled needs none: it
 //! takes the place of another, whose replicas it must hold however full that one was.
 //!
@@ -19,8 +22,14 @@ use berth_node_shard::SYSTEM_SHARD;
 use berth_shared::ids::ShardId;
 use berth_shared::seam::BootInstant;
 
-/// After this time a snapshot is tried again in the same room, because its shard may have shrunk.
-const RETRY_AFTER: Duration = Duration::from_mins(10);
+/// The answer to entries that are not admitted. Leaders of all releases get this text, so it must not change.
+pub(super) const NO_ROOM: &str = "the disk of this replica has no room for the entries";
+
+/// A snapshot is tried again in the same room, because its shard may have shrunk. The pause lets failed attempts write this much
+/// on average, within its bounds.
+const RETRY_BYTES_PER_SECOND: u64 = 1 << 20;
+const RETRY_PAUSE_MIN: Duration = Duration::from_secs(30);
+const RETRY_PAUSE_MAX: Duration = Duration::from_mins(10);
 /// A shard that no leader has offered for this long does not wait any more.
 const OFFER_LIFETIME: Duration = Duration::from_secs(30);
 
@@ -91,6 +100,11 @@ impl Intake {
         self.0.lock().allowance.is_none_or(|left| left.bytes >= bytes)
     }
 
+    /// True if the disk is below its reserve.
+    pub(super) fn is_low(&self) -> bool {
+        self.0.lock().allowance.is_some_and(|left| left.is_strict)
+    }
+
     /// Names the shards that cannot commit without this node.
     pub fn set_urgent(&self, shards: BTreeSet<ShardId>) {
         self.0.lock().urgent = shards;
@@ -137,8 +151,12 @@ impl Intake {
             return false;
         }
         (left.bytes, left.urgent_bytes) = (left.bytes.saturating_sub(bytes), left.urgent_bytes.saturating_sub(bytes));
-        state.behind.remove(&shard);
         true
+    }
+
+    /// Records that admitted entries are stored. Admission alone shows nothing, because they may come after a gap.
+    pub(super) fn note_stored(&self, shard: ShardId) {
+        self.0.lock().behind.remove(&shard);
     }
 
     /// `room_bytes` may still be written to a store that has `stored_bytes`. The error says what the snapshot waits for.
@@ -153,7 +171,7 @@ impl Intake {
         state.waiting.retain(|_, waiting| now.since(waiting.offered_at) < OFFER_LIFETIME);
         if let Some(waiting) = state.waiting.get_mut(&shard) {
             (waiting.room_bytes, waiting.offered_at) = (room_bytes, now);
-            if room_bytes <= waiting.needed_bytes && now.since(waiting.failed_at) < RETRY_AFTER {
+            if room_bytes <= waiting.needed_bytes && now.since(waiting.failed_at) < retry_pause(room_bytes) {
                 return Err("the member's disk has no room for the snapshot");
             }
         }
@@ -184,8 +202,8 @@ impl Intake {
             false => ("", "start a node that has room, if no other can take the replica"),
         };
         Some(format!(
-            "its replica of shard {shard}{} cannot catch up, because a snapshot does not fit on its disk{beside}: {} MB are left \
-             above store.reserve, and commands need some of them. Enlarge the disk, or else {otherwise}",
+            "its replica of shard {shard}{} cannot catch up, because a snapshot does not fit on its disk{beside}: only {} MB are \
+             left for it. Enlarge the disk, or else {otherwise}",
             others.unwrap_or_default(),
             first.room_bytes / 1_000_000
         ))
@@ -227,6 +245,10 @@ impl Drop for Turn {
     }
 }
 
+fn retry_pause(room_bytes: u64) -> Duration {
+    Duration::from_secs(room_bytes / RETRY_BYTES_PER_SECOND).clamp(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -260,7 +282,9 @@ mod tests {
         assert!(intake.notice(NOW).unwrap().contains("shard 3 cannot catch up"));
         assert_eq!(intake.notice(NOW + OFFER_LIFETIME), None);
         let mut offers = (0..).map(|seconds| NOW + Duration::from_secs(seconds));
-        assert_eq!(offers.find(|now| intake.admit(ShardId(3), 9_000_000, 0, *now).is_ok()), Some(NOW + RETRY_AFTER));
+        let retried = offers.find(|now| intake.admit(ShardId(3), 9_000_000, 0, *now).is_ok());
+        assert_eq!(retried, Some(NOW + RETRY_PAUSE_MIN));
+        assert_eq!(retry_pause(1 << 40), RETRY_PAUSE_MAX);
 
         intake.admit(ShardId(4), 8_000_000, 0, NOW).unwrap().ran_out(true, NOW);
         intake.admit(ShardId(4), 11_000_000, 0, NOW).unwrap().has_fit(NOW);
@@ -317,7 +341,9 @@ mod tests {
         let (intake, shard, now) = (Intake::default(), ShardId(1), BootInstant(0));
         intake.allow(Allowance { bytes: 10, urgent_bytes: 30, is_strict: true });
         assert!(!intake.admit_entries(shard, 11, now) && intake.behind().contains_key(&shard));
-        assert!(intake.admit_entries(shard, 10, now) && intake.behind().is_empty());
+        assert!(intake.admit_entries(shard, 10, now) && intake.behind().contains_key(&shard));
+        intake.note_stored(shard);
+        assert!(intake.behind().is_empty());
         assert!(intake.admit_entries(SYSTEM_SHARD, 100, now));
     }
 }

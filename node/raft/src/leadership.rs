@@ -79,9 +79,11 @@ impl<R: Runtime> Leadership<R> {
     /// The library reports only between two rounds of its work, and may step down and vote within one. So a report does not
     /// show that the term lasts; the absence of a revocation does.
     pub(super) fn holds_lease(&self, term: Term) -> bool {
-        if self.term() != Some(term) {
-            return false;
-        }
+        self.term() == Some(term) && self.is_granted(term)
+    }
+
+    /// Like [`Self::holds_lease`], whether or not the blank entry is applied.
+    pub(super) fn is_granted(&self, term: Term) -> bool {
         let (counted, granted_until) = {
             let metrics = self.metrics.borrow_watched();
             let leads = metrics.state.is_leader() && metrics.current_term == term;

@@ -23,6 +23,7 @@ mod halves;
 mod hostile_test;
 mod inbox;
 mod intake;
+mod interregnum;
 mod last_copy;
 mod leadership;
 #[cfg(test)]

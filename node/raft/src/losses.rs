@@ -1,6 +1,6 @@
 //! Finds members that have lost data, as after a start from an older copy of their disk: their log lacks entries that they have
 //! acknowledged, or their node does not host them. The library repairs the first case without telling its caller, and retries the
-//! second for ever.
+//! second for ever. It does not tell of members that refuse entries for lack of room either.
 
 use std::collections::BTreeMap;
 
@@ -24,6 +24,8 @@ pub(super) struct Member {
     pub(super) is_absent: bool,
     /// When its log was last found to have gone back.
     pub(super) reverted: Option<BootInstant>,
+    /// The entry after which it has last refused others for lack of room, and when its refusals began.
+    refused: Option<(Option<LogIndex>, BootInstant)>,
 }
 
 impl Losses {
@@ -50,6 +52,17 @@ impl Member {
         if self.stored.is_none_or(|(stored, _)| stored < index) {
             self.stored = Some((index, now));
         }
+        self.refused.take_if(|(after, _)| *after < Some(index));
+    }
+
+    /// Records that the member has no room for the entries after `previous`.
+    pub(super) fn refuse(&mut self, previous: Option<LogIndex>, now: BootInstant) {
+        self.refused = Some((previous, self.refused.map_or(now, |(_, since)| since)));
+    }
+
+    /// Since when the member refuses entries. A snapshot ends that too, which only `matched` shows.
+    pub(super) fn refuses_since(&self, matched: Option<LogIndex>) -> Option<BootInstant> {
+        self.refused.filter(|(after, _)| matched <= *after).map(|(_, since)| since)
     }
 
     /// True if the member had acknowledged the entry before `sent`. A request that was sent earlier may have arrived before the
@@ -76,5 +89,16 @@ mod tests {
         let had = |term, index, sent| losses.of(member, term).had(index, BootInstant(sent));
         assert!(had(7, 10, 60) && had(7, 3, 60));
         assert!(!had(7, 11, 60) && !had(7, 10, 50) && !had(8, 10, 60));
+    }
+
+    #[test]
+    fn a_refusal_lasts_until_the_member_is_past_it() {
+        let mut member = Member::default();
+        member.refuse(Some(10), BootInstant(50));
+        member.refuse(Some(10), BootInstant(60));
+        assert_eq!([Some(10), Some(30)].map(|matched| member.refuses_since(matched)), [Some(BootInstant(50)), None]);
+
+        member.store(11, BootInstant(70));
+        assert_eq!(member.refuses_since(Some(10)), None);
     }
 }

@@ -67,6 +67,7 @@ impl<R: Runtime> RaftGroup<R> {
                 answered: answered.get(&ReplicaId(replica)).copied(),
                 absent: losses.is_absent.then_some(ReplicaId(replica)),
                 reverted: losses.reverted,
+                refuses_since: losses.refuses_since(matched(replica).map(openraft::LogId::index)),
             }
         };
         let others = membership.nodes().filter(|(replica, _)| **replica != self.replica.0);

@@ -1,6 +1,7 @@
 //! Retains log entries for members that are catching up: those after the snapshot that is being sent, and those that live
 //! followers still lack. Otherwise, under constant writes, a member would need one snapshot after another. For a while, it also retains
-//! them for voters that are away, so that a restart costs what they have missed. Pure except for the lock.
+//! them for voters that are away, so that a restart costs what they have missed. A follower without room for its entries counts as
+//! away. Pure except for the lock.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -62,7 +63,9 @@ impl Needed {
         has_room: bool,
         now: BootInstant,
     ) -> LogIndex {
-        let is_live = |follower: &&Follower| follower.answered.is_some_and(|at| now.since(at) < AWAY_AFTER);
+        let is_live = |follower: &&Follower| {
+            follower.refuses_since.is_none() && follower.answered.is_some_and(|at| now.since(at) < AWAY_AFTER)
+        };
         let has = followers.filter(is_live).map(|follower| follower.matched.unwrap_or(0));
         let reached = has.filter(|matched| purged.is_none_or(|purged| *matched >= purged));
         let entries = self.0.lock();
@@ -89,7 +92,8 @@ impl Needed {
 
         let needless = |follower: &Follower| {
             // A new leader does not know how far a voter has come that left before its election, so that one may need all entries.
-            let (has, since) = follower.matched.zip(follower.answered).unwrap_or((purged, led_since));
+            let (has, since) =
+                follower.matched.zip(follower.refuses_since.or(follower.answered)).unwrap_or((purged, led_since));
             (now.since(since) < patience.min(AWAY_MAX)).then_some(has)
         };
         let voters = observed.followers.iter().filter(|(node, _)| !observed.learners.contains(node));
@@ -153,6 +157,9 @@ mod tests {
         };
         assert_eq!(needless(follower(Some(30), minute / 2), false, 1, NOW), 30);
         assert_eq!(needless(follower(Some(30), minute), false, 1, NOW), LogIndex::MAX);
+        let full = Follower { refuses_since: Some(NOW - minute), ..follower(Some(30), Duration::ZERO) };
+        assert_eq!(needless(full, false, 1, NOW), LogIndex::MAX, "it answers, but stores nothing");
+        assert_eq!(needed.needless([full].iter(), Some(20), true, NOW), LogIndex::MAX);
         assert_eq!(needless(follower(Some(30), minute / 2), true, 1, NOW), LogIndex::MAX);
 
         assert_eq!(needless(Follower::default(), false, 1, NOW + minute / 2), 20, "it left before the election");

@@ -33,6 +33,7 @@ use berth_shared::telemetry::{self, RequestSpan, Tracing};
 
 use super::acknowledged::Acknowledged;
 use super::coalesce::Coalesced;
+use super::intake::NO_ROOM;
 use super::log::ShardLog;
 use super::message::{self, Answer, Append, Appended, Campaign, Request, Transfer};
 use super::needed::Needed;
@@ -283,6 +284,9 @@ impl<R: Runtime> Sending<R> {
             match (answer, self.previous, self.last) {
                 (Answer::Append(Appended::Success), previous, Some(last)) if previous != Some(last) => {
                     member.store(last.index(), now);
+                }
+                (Answer::Failed(why), previous, _) if why == NO_ROOM => {
+                    member.refuse(previous.as_ref().map(RaftLogId::index), now);
                 }
                 // A heartbeat names the last entry that the member is known to have.
                 (Answer::Append(Appended::Conflict), Some(previous), _)

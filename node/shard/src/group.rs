@@ -15,6 +15,7 @@ use berth_shared::part::Part;
 use berth_shared::seam::BootInstant;
 
 use crate::Shard;
+use crate::caretaker::Caretaker;
 use crate::state::machine::Applied;
 
 /// The result of a proposal. If the callback is dropped uncalled, the result is unknown: the batch may still be applied.
@@ -83,6 +84,8 @@ pub struct Follower {
     pub absent: Option<ReplicaId>,
     /// When it was last found to lack entries that it had acknowledged.
     pub reverted: Option<BootInstant>,
+    /// Since when it has refused the entries that it lacks, because its disk has no room.
+    pub refuses_since: Option<BootInstant>,
 }
 
 /// Bounds how stale a replica is. Only a replica with a known bound may answer reads that do not need the newest state.
@@ -136,9 +139,10 @@ impl Observed {
         self.configurations.iter().any(|voters| voters.contains(&node))
     }
 
-    /// Upper bound on the entries that `node` lacks; `None` until it is known to have any.
+    /// Upper bound on the entries that `node` lacks; `None` until it is known to have any, and while it has no room to
+    /// catch up.
     pub fn behind(&self, node: NodeId) -> Option<u64> {
-        let matched = self.followers.get(&node)?.matched?;
+        let matched = self.followers.get(&node).filter(|follower| follower.refuses_since.is_none())?.matched?;
         Some(self.last.saturating_sub(matched))
     }
 }
@@ -162,6 +166,16 @@ pub trait Group: Send + Sync + fmt::Debug {
     /// Has a quorum confirm that this node leads in `term`, and waits until everything committed before is applied (ReadIndex,
     /// Ongaro 2014, §6.4). False if that does not succeed soon.
     fn confirm(&self, term: Term) -> BoxFuture<'_, bool>;
+
+    /// Set while this node leads under a lease, and cannot commit its blank entry (rule R5).
+    fn caretaker(&self) -> Option<Arc<Caretaker>> {
+        None
+    }
+
+    /// Has a quorum confirm that this node is the caretaker in `term`. False if that does not succeed soon.
+    fn confirm_caretaker(&self, _term: Term) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(false))
+    }
 
     /// Transfers leadership to `to`, a voter. The lease is given up first (rule R3), so from the call on this node neither
     /// decides nor reads. True once another node leads; false if the transfer failed and this node continues to lead.

@@ -3,12 +3,13 @@
 //! The crate has four layers. Each imports only from those before it, and only the first gives [`Shard`] methods, which
 //! `.ci/layers.py` checks.
 //!
-//! 1. [`state`] has what every replica applies, and [`group`] is the seam to consensus. [`reports`] has the
-//!    telemetry of decisions.
+//! 1. [`state`] has what every replica applies, and [`group`] is the seam to consensus, with [`caretaker`].
+//!    [`reports`] has the telemetry of decisions.
 //! 2. [`reads`] answers from that state.
 //! 3. [`executor`] decides commands at the owner.
 //! 4. [`messaging`] and [`maintenance`] are the background tasks. [`table`] has the entry points of a node's shards.
 
+pub mod caretaker;
 pub mod executor;
 pub mod group;
 pub mod maintenance;

@@ -8,7 +8,7 @@
 //! have taken the room that it saw last.
 //!
 //! A node that alone is low cannot stop the others. It stores their entries until a quarter of its reserve is used, and then
-//! falls behind.
+//! falls behind. It keeps voting, so if another node fails, the shard still has a leader that serves reads.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 
 use super::disk_trend::Trend;
 use super::shortage::{Level, Shortage};
-use crate::cluster::membership::Members;
+use crate::cluster::membership::{GossipState, Member, Members};
 use crate::disk::{Disk, Space};
 use crate::links::Links;
 use crate::raft::Allowance;
@@ -201,19 +201,26 @@ pub(crate) fn allowance(space: Space, reserve: u64, store: &Statistics, is_low: 
 /// Returns the shards whose nodes with room are no majority.
 fn refuse_or_accept(links: &Links, gauge: &Gauge) -> BTreeSet<ShardId> {
     let members = links.gossip.members().borrow().clone();
-    let room = |node: &NodeId| match members.get(*node) {
-        _ if *node == links.node => Some(!gauge.is_low),
-        Some(member) if member.suspected.is_none() => Some(!member.facts.disk_is_low),
-        _ => None,
-    };
-    let removes = |node: &NodeId| match members.get(*node) {
-        _ if *node == links.node => Some(!gauge.is_full),
-        member => room(node).map(|room| room || member.is_some_and(|member| member.facts.disk_takes_removals)),
-    };
+    let heard = |node: NodeId| members.get(node).filter(|member| member.suspected.is_none());
     let mut urgent = BTreeSet::new();
     for hosted in links.shard_table.all() {
+        // A replica that has long been behind stores no new entry, however small.
+        let follows = |facts: &GossipState| facts.full.as_ref().is_none_or(|full| full.holds(hosted.shard.id()));
+        let room = |node: &NodeId| match heard(*node) {
+            _ if *node == links.node => Some(!gauge.is_low),
+            member => member.map(|Member { facts, .. }| follows(facts) && !facts.disk_is_low),
+        };
+        let removes = |node: &NodeId| match heard(*node) {
+            _ if *node == links.node => Some(!gauge.is_full),
+            member => {
+                member.map(|Member { facts, .. }| follows(facts) && (!facts.disk_is_low || facts.disk_takes_removals))
+            }
+        };
+
         let voters = hosted.group.status().voters;
         let lacks_room = lacks_majority(voters.iter().map(room));
+        let others = voters.iter().filter(|node| **node != links.node && room(node) == Some(true));
+        hosted.shard.set_others_have_room(others.count() > voters.len() / 2);
         // An owner stores every entry that it proposes.
         hosted.shard.set_lacks_room(gauge.is_too_fast || gauge.is_paused || lacks_room);
         hosted.shard.set_full(gauge.is_too_fast || gauge.is_full || lacks_majority(voters.iter().map(removes)));

@@ -4,10 +4,8 @@
 //! change of mind copies replicas.
 //!
 //! A replica that cannot follow for lack of room is treated like one whose node is away: after `cluster.replace_after`, it is
-//! rebuilt elsewhere. If there is no other node, it is deleted and fetched anew. That is the only way in which an erasure reaches it,
-//! because it would have to store all earlier entries first.
+//! rebuilt elsewhere. If there is no other node, it keeps its data and its vote, and catches up when there is room.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,8 +22,6 @@ use crate::store::Store;
 
 /// A replica that was refused for less than this was only slowed down.
 const BEHIND_AFTER: Duration = Duration::from_secs(1);
-/// Pause between two rounds of deleting replicas and fetching them anew, which may fill the disk again.
-const SHEDDING_PAUSE: Duration = Duration::from_mins(10);
 
 /// The result of the last look. The default is that of a node with room.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,13 +47,11 @@ pub(crate) struct Shortage {
     finding: Arc<Mutex<Finding>>,
     replace_after: Duration,
     was_low: bool,
-    sheds: bool,
-    shed_at: Option<BootInstant>,
 }
 
 impl Shortage {
     pub(crate) fn new(intake: Arc<Intake>, finding: Arc<Mutex<Finding>>, replace_after: Duration) -> Self {
-        Self { intake, finding, replace_after, was_low: false, sheds: false, shed_at: None }
+        Self { intake, finding, replace_after, was_low: false }
     }
 
     /// Renews the finding, and returns whether it has changed. All stored replicas must be open, or they would count as missing.
@@ -73,7 +67,6 @@ impl Shortage {
             self.find(links, level.is_paused, now)
         } else {
             self.intake.forget_behind();
-            self.sheds = false;
             Finding::default()
         };
         let before = std::mem::replace(&mut *self.finding.lock(), found.clone());
@@ -83,21 +76,14 @@ impl Shortage {
         before != found
     }
 
-    fn find(&mut self, links: &Links, is_paused: bool, now: BootInstant) -> Finding {
+    fn find(&self, links: &Links, is_paused: bool, now: BootInstant) -> Finding {
         let behind = self.intake.behind();
         let is_behind_for = |shard: ShardId, time| behind.get(&shard).is_some_and(|since| now.since(*since) >= time);
         let votes = |hosted: &Replica| hosted.group.status().voters.contains(&links.node);
         let has_data = |hosted: &Replica| votes(hosted) || hosted.shard.machine().head().applied.is_some();
         let hosted = links.shard_table.all();
-        let shards = || hosted.iter().map(|hosted| hosted.shard.id());
-        let overdue: BTreeSet<ShardId> = shards().filter(|shard| is_behind_for(*shard, self.replace_after)).collect();
-        if overdue.is_empty() {
-            self.sheds = false;
-        } else if !self.sheds && self.shed_at.is_none_or(|at| now.since(at) >= SHEDDING_PAUSE) {
-            tracing::warn!(replicas = overdue.len(), "giving up replicas that cannot follow for lack of room");
-            (self.sheds, self.shed_at) = (true, Some(now));
-        }
-        let held = hosted.iter().filter(|hosted| has_data(hosted) && !overdue.contains(&hosted.shard.id()));
+        let held =
+            hosted.iter().filter(|hosted| has_data(hosted) && !is_behind_for(hosted.shard.id(), self.replace_after));
         let mut held: Vec<_> = held.map(|hosted| (hosted.shard.id(), hosted.shard.part().count())).collect();
         held.sort_unstable();
         let holds_system = links.shard_table.system().is_some_and(|system| has_data(&system));
@@ -110,7 +96,7 @@ impl Shortage {
         planned.retain(|shard| *shard != SYSTEM_SHARD);
         Finding {
             is_lacking: !planned.into_iter().all(is_here),
-            full: Some(Full { held, holds_system, is_paused, sheds: self.sheds }),
+            full: Some(Full { held, holds_system, is_paused }),
             behind: behind.map(|hosted| hosted.shard.id()).collect(),
         }
     }
@@ -121,12 +107,10 @@ impl Finding {
     pub(super) fn notice(&self) -> Option<String> {
         self.full.as_ref()?;
         Some(match self.behind.len() {
-            0 => {
-                "it has no room for more replicas, so other nodes take them where possible. Enlarge its disk".to_owned()
-            }
+            0 => "it has no room for more replicas. Enlarge its disk, or add a node".to_owned(),
             count => format!(
-                "{count} of its replicas store no more writes, for lack of room. Enlarge its disk. Otherwise it gives them up \
-                 after cluster.replace_after, and they are rebuilt where there is room"
+                "{count} of its replicas store no more writes, for lack of room. It keeps them until another node can take \
+                 them. If one more node fails meanwhile, their shards serve only reads. Enlarge its disk, or add a node"
             ),
         })
     }

@@ -54,7 +54,7 @@ struct Submission {
     write: Option<Write>,
     /// True if an earlier attempt may have an outcome, which counts even if this body is invalid.
     may_be_repeated: bool,
-    lack_of_room: Option<&'static str>,
+    lack_of_room: Option<(Code, &'static str)>,
     /// The precondition as fingerprints include it. Set for a command with a key and a body.
     fingerprinted: Option<Bytes>,
     submitted: Counter,
@@ -209,16 +209,23 @@ impl Service {
     }
 
     /// Says why the disks have no room for a write.
-    fn lack_of_room(&self, shard: &Shard, write: Option<Write>) -> Option<&'static str> {
+    fn lack_of_room(&self, shard: &Shard, write: Option<Write>) -> Option<(Code, &'static str)> {
         if self.journal.is_full() {
-            Some("the node's journal is full")
-        } else if shard.is_full() {
-            Some("the disks of the entity's nodes are nearly full; reads still work")
-        } else if shard.lacks_room() && !matches!(write, Some(Write::Delete | Write::Erase)) {
-            Some("the disks of the entity's nodes are nearly full; reads, deletions and erasures still work")
-        } else {
-            None
+            return Some((Code::Overloaded, "the node's journal is full"));
         }
+
+        let detail = if shard.is_full() {
+            "the disks of the entity's nodes are nearly full; reads still work"
+        } else if shard.lacks_room() && !matches!(write, Some(Write::Delete | Write::Erase)) {
+            "the disks of the entity's nodes are nearly full; reads, deletions and erasures still work"
+        } else {
+            return None;
+        };
+        // This node hands the shard over, or is only slowing down. With this code, the gateway tries again.
+        if shard.others_have_room() {
+            return Some((Code::Unavailable, "the disk of the entity's owner is nearly full; try again"));
+        }
+        Some((Code::Overloaded, detail))
     }
 
     /// The command's idempotency key, and the scope of that key in its other spelling.
@@ -295,8 +302,8 @@ impl Submission {
             Err(error) => return refuse_undecoded(command.answer, error),
         };
 
-        if let Some(detail) = self.lack_of_room {
-            return command.answer.refuse(Code::Overloaded, detail);
+        if let Some((code, detail)) = self.lack_of_room {
+            return command.answer.refuse(code, detail);
         }
         match hosted.mailbox.try_send(command) {
             Ok(()) => self.submitted.increment(),

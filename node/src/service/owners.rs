@@ -236,7 +236,7 @@ impl Owners {
     }
 
     /// Returns the owner of `shard` as far as its local replica knows: this node, or the leader of the shard's group. This node
-    /// is not named while it leads but may not decide yet (rule W3), nor is a node whose address is unknown.
+    /// is not named while it leads but may neither decide nor read yet (rules W3 and R5), nor is a node whose address is unknown.
     pub fn owner(&self, shard: ShardId) -> Option<ShardOwner> {
         let state = self.state.lock();
         let group = state.groups.get(&shard)?;
@@ -278,7 +278,7 @@ impl Owners {
             return Some(owned.clone());
         }
         let status = group.status();
-        let node = status.leader.filter(|leader| *leader != self.node)?;
+        let node = status.leader.filter(|leader| *leader != self.node || group.caretaker().is_some())?;
         let address = state.addresses.get(&node)?.clone();
         // Index 0, because whatever the owner itself announces for this term is newer.
         Some(ShardOwner { shard, node, address, term: status.term, index: 0 })

@@ -1,5 +1,5 @@
 //! No shard has fewer voters than it could have: a replica loses its vote only when another takes its place, or the shard has
-//! more than it wants. The exceptions are nodes that cannot use their vote or are removed on purpose, and recoveries.
+//! more than it wants. The exceptions are nodes that have lost their replica or are removed on purpose, and recoveries.
 
 use std::collections::BTreeMap;
 

@@ -213,10 +213,8 @@ impl Run<'_> {
         let wanted = self.nodes.borrow().iter().flatten().filter_map(|node| Some(node.plan()?.replicas)).min();
         let Some(wanted) = wanted else { return };
         let may_resign = |node: NodeId| {
-            self.splitting.disks.get(&node).is_some_and(|number| {
-                let is_removed = self.plan.may_shrink() && self.leaving.borrow().contains(number);
-                is_removed || self.capacities.contains_key(number) || self.plan.disk_limit.is_some()
-            })
+            let number = self.splitting.disks.get(&node);
+            self.plan.may_shrink() && number.is_some_and(|number| self.leaving.borrow().contains(number))
         };
         if let Some(Violation { promise, what }) = self.voters.look(reports, wanted.into(), may_resign) {
             self.note_broken(Violation::new(promise, format!("at {:.3?}, {what}", self.sim.elapsed())));

@@ -19,7 +19,7 @@
 //! | `load` | hundredths of a processor, bytes of memory, and requests per second, separated by spaces |
 //! | `disk` | `low` if it is nearly full, else empty |
 //! | `health` | `slow` or `worn` as [`DiskHealth`] has it, else empty |
-//! | `full` | `yes` if the node has no room for more replicas, followed by the words `system`, `paused` and `sheds` as [`Full`] has them; else empty |
+//! | `full` | `yes` if the node has no room for more replicas, followed by the words `system` and `paused` as [`Full`] has them; else empty |
 //! | `held.N` | like `counts.N`, for the replicas that a full node can keep; missing or out of date while `full` is empty |
 //! | `agenda` | `full` if too many messages wait there, else empty |
 //! | `feeders` | the sources of messages for its late receivers, as `Feeders` writes them |
@@ -126,7 +126,7 @@ pub(super) fn write(facts: &GossipState) -> Vec<(String, String)> {
 /// The flag comes last, because the library delivers changes in their order, and possibly in several messages.
 fn write_full(full: Option<&Full>) -> Vec<(String, String)> {
     let Some(full) = full else { return vec![("full".to_owned(), String::new())] };
-    let words = [("yes", true), ("system", full.holds_system), ("paused", full.is_paused), ("sheds", full.sheds)];
+    let words = [("yes", true), ("system", full.holds_system), ("paused", full.is_paused)];
     let words: Vec<&str> = words.into_iter().filter_map(|(word, is_so)| is_so.then_some(word)).collect();
     let mut texts = write_parts("held", full.held.iter().map(|(shard, count)| (*shard, Term::from(*count))));
     texts.push(("full".to_owned(), words.join(" ")));
@@ -136,7 +136,7 @@ fn write_full(full: Option<&Full>) -> Vec<(String, String)> {
 fn read_full(words: &str, texts: &BTreeMap<&str, &str>) -> Option<Full> {
     let has = |wanted: &str| words.split(' ').any(|word| word == wanted);
     let held = read_counts("held", texts)?;
-    Some(Full { held, holds_system: has("system"), is_paused: has("paused"), sheds: has("sheds") })
+    Some(Full { held, holds_system: has("system"), is_paused: has("paused") })
 }
 
 fn read_counts(name: &str, texts: &BTreeMap<&str, &str>) -> Option<Vec<(ShardId, u16)>> {
@@ -355,7 +355,7 @@ mod tests {
             load: Load { cpu_percent: 130, resident_bytes: 1 << 40, requests_per_second: 25_000 },
             disk_is_low: true,
             disk_takes_removals: true,
-            full: Some(Full { held: vec![(ShardId(7), 12)], holds_system: true, is_paused: true, sheds: true }),
+            full: Some(Full { held: vec![(ShardId(7), 12)], holds_system: true, is_paused: true }),
             agenda_is_full: true,
             feeders: "ledger:1f ".to_owned(),
             calls: "mail:7:2:1:30".to_owned(),
@@ -432,7 +432,7 @@ mod tests {
             ("led.1", "AQEC"),
             ("counts.0", "AQcY"),
             ("held.0", "AQcY"),
-            ("full", "yes system paused sheds"),
+            ("full", "yes system paused"),
         ];
         assert_eq!(written.len(), expected.len());
         for ((name, text), expected) in written.into_iter().zip(expected) {

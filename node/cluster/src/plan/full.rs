@@ -20,12 +20,11 @@ pub struct Full {
     pub holds_system: bool,
     /// True if it stores no more entries, so others should own its shards.
     pub is_paused: bool,
-    /// True if it gives up the replicas that are not `held`, even where no other node can take them.
-    pub sheds: bool,
 }
 
 impl Full {
-    fn holds(&self, shard: ShardId) -> bool {
+    /// True if the node has a replica of `shard` that it can keep.
+    pub fn holds(&self, shard: ShardId) -> bool {
         match shard {
             SYSTEM_SHARD => self.holds_system,
             _ => self.held.iter().any(|(held, count)| shard.0.checked_rem(*count) == Some(held.0)),
@@ -48,32 +47,27 @@ pub(super) struct Diversion<'a> {
     machine_of: Vec<usize>,
     /// Number of replicas on each node.
     counts: Vec<usize>,
-    majority: usize,
 }
 
 impl<'a> Diversion<'a> {
-    pub(super) fn new(candidates: &'a [Candidate], regions: &'a Regions, rows: &[Vec<usize>], majority: usize) -> Self {
+    pub(super) fn new(candidates: &'a [Candidate], regions: &'a Regions, rows: &[Vec<usize>]) -> Self {
         let mut counts = vec![0; candidates.len()];
         rows.iter().flatten().for_each(|node| counts[*node] += 1);
         let ((_, zone_of), (_, machine_of)) = (domains::zones(candidates), domains::machines(candidates));
-        Self { candidates, regions, zone_of, machine_of, counts, majority }
+        Self { candidates, regions, zone_of, machine_of, counts }
     }
 
-    /// Replaces the nodes in `row` that cannot hold `shard`. Without a substitute, a node stays, unless it sheds its replicas and
-    /// the others are a majority. The shard never depends more on one region than it would with that node.
-    pub(super) fn divert(&mut self, shard: ShardId, row: &mut Vec<usize>, before: &Before) {
+    /// Replaces the nodes in `row` that cannot hold `shard`. Without a substitute, a node stays, because even a replica that is
+    /// behind helps to form a quorum. The shard never depends more on one region than it would with that node.
+    pub(super) fn divert(&mut self, shard: ShardId, row: &mut [usize], before: &Before) {
         let candidates = self.candidates;
-        for node in row.clone().into_iter().filter(|node| !candidates[*node].can_hold(shard)) {
+        let lacking: Vec<usize> = row.iter().copied().filter(|node| !candidates[*node].can_hold(shard)).collect();
+        for node in lacking {
             let rest: Vec<usize> = row.iter().copied().filter(|other| *other != node).collect();
             let tolerated = self.exposure(row);
             if let Some(substitute) = self.substitute(shard, &rest, before, tolerated) {
                 self.counts[substitute] += 1;
                 row.iter_mut().filter(|place| **place == node).for_each(|place| *place = substitute);
-            } else if candidates[node].full.as_ref().is_some_and(|full| full.sheds)
-                && rest.iter().filter(|other| candidates[**other].can_hold(shard)).count() >= self.majority
-                && self.exposure(&rest) <= tolerated
-            {
-                *row = rest;
             }
         }
     }
@@ -150,17 +144,16 @@ mod tests {
     }
 
     #[test]
-    fn only_a_majority_lets_a_node_shed() {
+    fn a_full_node_stays_until_another_takes_its_place() {
         let mut all = nodes(3);
         let plan = settled(&all);
         all[2].full = Some(Full { held: vec![(ShardId(0), 6)], holds_system: true, ..Full::default() });
         assert_eq!(plan.next(&all), None);
-        all[2].full.as_mut().unwrap().sheds = true;
-        let shed = plan.next(&all).unwrap();
-        assert_eq!((sizes(&shed), shed.next(&all)), (vec![3, 2, 2, 2, 2, 2], None));
-        assert_eq!(sizes(&shed.next(&nodes(3)).unwrap()), [3; 6]);
-        all[1].full = all[2].full.clone();
-        assert_eq!(plan.next(&all), None);
+
+        all.extend(nodes(4).pop());
+        let relieved = plan.next(&all).unwrap();
+        assert_eq!(sizes(&relieved), [3; 6]);
+        assert!(relieved.hosted_by(NodeId(3)).iter().all(|shard| [ShardId(0), SYSTEM_SHARD].contains(shard)));
     }
 
     #[test]
@@ -168,7 +161,7 @@ mod tests {
         let mut all = nodes(4);
         all.iter_mut().zip(["a", "a", "b", "c"]).for_each(|(node, region)| node.region = Some(region.to_owned()));
         let plan = settled(&all);
-        all[3].full = Some(Full { sheds: true, ..Full::default() });
+        all[3].full = Some(Full::default());
         assert_eq!(plan.next(&all), None);
     }
 }

@@ -217,7 +217,7 @@ impl Plan {
     /// The result is stable: it has no next plan for the same candidates.
     ///
     /// A full node gets no replica that it lacks, if another node can take it. Only the spread over regions comes before that, and
-    /// the result need not be stable then. A node that sheds its replicas is the one exception to guarantee 1.
+    /// the result need not be stable then.
     pub fn next(&self, candidates: &[Candidate]) -> Option<Self> {
         let candidates = self.chosen(candidates);
         if candidates.is_empty() || self.shards.is_empty() || self.replicas == 0 {
@@ -237,7 +237,7 @@ impl Plan {
         let mut rows = nested::place(&candidates, &regions, &rows_before, self.replicas.into());
         let system_before = before(&self.system);
         let mut system = system::place(&candidates, &regions, &system_before, self.replicas.into());
-        let mut diversion = Diversion::new(&candidates, &regions, &rows, self.majority());
+        let mut diversion = Diversion::new(&candidates, &regions, &rows);
         for (shard, (row, before)) in rows.iter_mut().zip(&rows_before).enumerate() {
             diversion.divert(ShardId(shard as u16), row, before);
         }

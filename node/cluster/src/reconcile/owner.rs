@@ -181,10 +181,7 @@ impl Reconciler {
         });
         memory.nodes.unable = unable.map(|member| member.node).collect();
 
-        let sheds = |member: &membership::Member| {
-            member.facts.state != NodeState::Leaving && member.facts.full.as_ref().is_some_and(|full| full.sheds)
-        };
-        let resigning = members.iter().filter(|member| member.facts.gives_up_votes || sheds(member));
+        let resigning = members.iter().filter(|member| member.facts.gives_up_votes);
         memory.nodes.resigning = resigning.map(|member| member.node).collect();
 
         let stands = |(node, since): (&NodeId, &BootInstant)| (now.since(*since) >= CONNECTED_MIN).then_some(*node);

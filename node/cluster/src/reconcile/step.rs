@@ -64,7 +64,7 @@ pub(super) struct View<'a> {
     pub(super) planned: &'a [NodeId],
     /// The wanted number of voters. With too few nodes, fewer are planned.
     pub(super) wanted: usize,
-    /// Nodes that may lose their vote without a successor: an operator removes them, or they have no room to follow the log.
+    /// Nodes that may lose their vote without a successor, because an operator removes them.
     pub(super) resigning: &'a BTreeSet<NodeId>,
     /// Nodes that may be given replicas or shards: they are connected, and neither leaving nor stopping.
     pub(super) available: &'a BTreeSet<NodeId>,

@@ -21,6 +21,7 @@ use crate::campaign::{Campaigner, FirstCandidate};
 use crate::founding::{check, prepare_replica};
 use crate::group::{RaftGroup, Start, Started};
 use crate::inbox::{Heard, Inbox};
+use crate::interregnum::Interregnum;
 use crate::last_copy::LastCopy;
 use crate::leadership::Leadership;
 use crate::needed::Needed;
@@ -94,6 +95,7 @@ impl<R: Runtime> RaftGroup<R> {
             replica,
             metrics: raft.server_metrics(),
             raft,
+            interregnum: Interregnum::new(shard.clone(), journal.clone(), seams.clone()),
             machine: shard,
             journal,
             founder,

@@ -139,7 +139,9 @@ impl<R: Runtime> Target<R> {
 
     async fn admit(&self, from: Option<NodeId>) -> Result<(Staging, Turn), String> {
         let room = self.shard.room_for_snapshots().await;
-        let turn = self.intake.admit(self.shard.id(), room.spare_bytes, room.file_bytes, self.seams.clock.now())?;
+        let uses_reserve = self.has_old_data() && self.intake.is_low();
+        let room_bytes = if uses_reserve { room.replacing_bytes } else { room.spare_bytes };
+        let turn = self.intake.admit(self.shard.id(), room_bytes, room.file_bytes, self.seams.clock.now())?;
         if let Some(leader) = from
             && !self.last_copy.is_covered_by(leader).await
         {
@@ -147,6 +149,9 @@ impl<R: Runtime> Target<R> {
         }
 
         let staging = self.shard.stage().await.map_err(|error| error.to_string())?;
+        if uses_reserve {
+            return Ok((staging.using_reserve(), turn));
+        }
         // A snapshot that replaces old data gives that room back, and the system shard needs hardly any.
         let is_additional = !turn.is_filling && !self.has_old_data() && self.shard.id() != SYSTEM_SHARD;
         Ok((if is_additional { staging.leaving_headroom() } else { staging }, turn))

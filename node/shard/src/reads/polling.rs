@@ -174,9 +174,10 @@ impl Reader {
         }
     }
 
-    /// Like [`Self::lease`], but a proposed split is left to the check after the read, which waits for it.
+    /// Like [`Self::lease`], but a proposed split is left to the check after the read, which waits for it. A caretaker
+    /// gets its own warrant.
     pub(super) fn lease_before_read(&self) -> Result<Warrant, Error> {
-        let warrant = Warrant::Lease(self.group.term().ok_or(Error::NotOwner)?);
+        let Some(warrant) = self.group.term().map(Warrant::Lease) else { return self.caretaker_lease() };
         self.check_warrant(warrant).map(|()| warrant)
     }
 

@@ -1,6 +1,8 @@
 //! Reads at the owner: from memory, under a lease that is checked again after the read (rule R1), or after a quorum has
 //! confirmed the leadership (rule R4, ReadIndex), which relies on no clock.
 //!
+//! A leader that cannot become the owner answers for what is not in doubt, as a [caretaker](crate::caretaker) (rule R5).
+//!
 //! An owner that has proposed a split answers nothing until it has applied it (rule S3), because its followers may apply it first
 //! and accept writes for the upper half. After every read, the shard must still hold the key.
 
@@ -19,6 +21,7 @@ use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::BootInstant;
 
 use crate::Shard;
+use crate::caretaker::Caretaker;
 use crate::group::Group;
 use crate::reads::polling::Poll;
 use crate::state::entities::{JSON_BYTES_MIN, Resident};
@@ -102,6 +105,8 @@ pub(crate) enum Warrant {
     /// cannot be stale, whoever leads meanwhile. Checking that this node still leads in the term is only a cheap proof that the
     /// replica was not replaced during the read.
     Quorum(Term),
+    /// The lease of a caretaker, which must still last after the read. It does not cover what is in doubt.
+    Caretaker(Term),
     /// Only that the replica may answer, before and after the read. One that is deleted meanwhile would miss data that it had.
     Replica,
 }
@@ -118,6 +123,7 @@ impl Reader {
                 let state = self.state_of(key, resident);
                 self.check_key(warrant, key).and(state)
             }
+            Err(_) if self.group.caretaker().is_some() => return None,
             Err(error) => Err(error),
         };
         match read {
@@ -273,8 +279,22 @@ impl Reader {
     }
 
     pub(crate) async fn quorum(&self) -> Result<Warrant, Error> {
-        let term = self.group.term().ok_or(Error::NotOwner)?;
-        if self.group.confirm(term).await { Ok(Warrant::Quorum(term)) } else { Err(Error::Unconfirmed) }
+        let (warrant, is_confirmed) = match (self.group.term(), self.group.caretaker()) {
+            (Some(term), _) => (Warrant::Quorum(term), self.group.confirm(term).await),
+            (None, Some(it)) => (Warrant::Caretaker(it.term), self.group.confirm_caretaker(it.term).await),
+            (None, None) => return Err(Error::NotOwner),
+        };
+        if is_confirmed { Ok(warrant) } else { Err(Error::Unconfirmed) }
+    }
+
+    /// The warrant of a node that leads, and does not own the shard.
+    pub(crate) fn caretaker_lease(&self) -> Result<Warrant, Error> {
+        self.group.caretaker().map(|caretaker| Warrant::Caretaker(caretaker.term)).ok_or(Error::NotOwner)
+    }
+
+    fn check_caretaker(&self, term: Term, is_sure: impl FnOnce(&Caretaker) -> bool) -> Result<(), Error> {
+        let caretaker = self.group.caretaker().filter(|caretaker| caretaker.term == term);
+        if caretaker.is_some_and(|caretaker| is_sure(&caretaker)) { Ok(()) } else { Err(Error::NotOwner) }
     }
 
     /// The check after a read of one entity. Waits for a proposed split, which fails it only if the entity has left.
@@ -288,14 +308,21 @@ impl Reader {
 
     pub(super) fn check_key(&self, warrant: Warrant, key: &EntityKey) -> Result<(), Error> {
         // In this order, a split that is applied in between fails the second check.
-        self.check(warrant)?;
+        match warrant {
+            Warrant::Caretaker(term) => self.check_caretaker(term, |caretaker| caretaker.is_sure_of(key))?,
+            _ => self.check(warrant)?,
+        }
         if self.shard.has_lost(key) { Err(Error::NotOwner) } else { Ok(()) }
     }
 
     /// Checks the warrant, and that no split is in flight. The caller checks the shard's part afterwards.
     pub(crate) fn check(&self, warrant: Warrant) -> Result<(), Error> {
-        // A term that ends in between hides its proposal, so the warrant is checked last.
-        if self.is_splitting() { Err(Error::NotOwner) } else { self.check_warrant(warrant) }
+        match warrant {
+            Warrant::Caretaker(term) => self.check_caretaker(term, Caretaker::is_sure_of_all),
+            // A term that ends in between hides its proposal, so the warrant is checked last.
+            _ if self.is_splitting() => Err(Error::NotOwner),
+            _ => self.check_warrant(warrant),
+        }
     }
 
     /// Checks only the warrant. That is enough before a read, and never after one.
@@ -304,6 +331,7 @@ impl Reader {
             Warrant::Lease(term) if planted::is(Bug::ReadWithoutLease) => self.group.term() == Some(term),
             Warrant::Lease(term) => self.group.holds_lease(term),
             Warrant::Quorum(term) => self.group.term() == Some(term),
+            Warrant::Caretaker(term) => return self.check_caretaker(term, |_| true),
             Warrant::Replica => !self.shard.waiting().is_closed() && self.group.staleness().is_some(),
         };
         if holds { Ok(()) } else { Err(Error::NotOwner) }

@@ -111,6 +111,7 @@ impl Shard {
             Self::of_machine(machine, program.clone(), self.kinds(), store.clone(), residency.clone(), seams.clone());
         half.set_lacks_room(self.lacks_room());
         half.set_full(self.is_full());
+        half.set_others_have_room(self.others_have_room());
         *half.state.outdated_kinds.lock() = self.outdated_kinds();
         half
     }

@@ -45,6 +45,8 @@ pub(crate) struct Local {
     pub(super) lacks_room: AtomicBool,
     /// True if they are too full even for deletions and erasures.
     pub(super) is_full: AtomicBool,
+    /// True if the other voters with room are a majority.
+    pub(super) others_have_room: AtomicBool,
     /// See [`super::refold`].
     pub(super) outdated_kinds: Mutex<BTreeSet<String>>,
     /// By kind.
@@ -85,6 +87,7 @@ impl Local {
             oldest_use: AtomicU64::new(u64::MAX),
             lacks_room: AtomicBool::new(false),
             is_full: AtomicBool::new(false),
+            others_have_room: AtomicBool::new(false),
             outdated_kinds: Mutex::default(),
             refolds: Mutex::default(),
             unread_values: Mutex::default(),

@@ -22,4 +22,13 @@ impl Shard {
     pub fn set_full(&self, is_full: bool) {
         self.state.is_full.store(is_full, Ordering::Relaxed);
     }
+
+    /// True if the other voters with room are a majority, so that any lack of room is this node's alone.
+    pub fn others_have_room(&self) -> bool {
+        self.state.others_have_room.load(Ordering::Relaxed)
+    }
+
+    pub fn set_others_have_room(&self, have_room: bool) {
+        self.state.others_have_room.store(have_room, Ordering::Relaxed);
+    }
 }

@@ -49,6 +49,13 @@ impl Cluster {
         cluster
     }
 
+    /// The same with a gateway, for tests of what its clients see.
+    pub(crate) async fn start_with_gateway(size: usize, configure: impl Fn(&mut Config)) -> Self {
+        let builder = TestCluster::nodes(size).shards(SHARDS).kinds(Registry::all_examples()).configure(configure);
+        let nodes = builder.with_gateway().start().await;
+        Self { gateway_clock: SteppedClock::new(&nodes.seams), nodes }
+    }
+
     /// Starts nodes that have a round trip of `delay` between them, and does not wait for them.
     pub(crate) async fn launch(size: usize, delay: Duration, configure: impl Fn(&mut Config)) -> Self {
         let mut cluster = Self::stopped(size, delay, configure);

@@ -33,7 +33,7 @@ fn the_number_rises_and_never_falls() {
 #[test]
 fn each_obstacle_is_named() {
     type Case = (fn(&mut Cluster), &'static str);
-    const FULL: Full = Full { held: Vec::new(), holds_system: false, is_paused: false, sheds: false };
+    const FULL: Full = Full { held: Vec::new(), holds_system: false, is_paused: false };
     let cases: [Case; 6] = [
         (|cluster| *cluster = asking(4, 5), "that needs 5 nodes, and the cluster has 4"),
         (|cluster| cluster.facts(1).replicas = 3, "the node at n2:1 has cluster.replicas = 3"),

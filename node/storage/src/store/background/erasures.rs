@@ -27,12 +27,15 @@ use crate::{checked_json, kept};
 
 pub const FILE: &str = "erasures.json";
 
+/// Dropped data is most likely not erased. So a lack of room to clean it is no obstacle until half of the promised day is over.
+const DROPPED_BLOCKED_AFTER: Duration = Duration::from_hours(12);
+
 /// The erased data that a node's files may still have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ErasureStatus {
     /// Time since the node learned of the oldest such erasure; `None` if there is none.
     pub age: Option<Duration>,
-    /// Free space that the disk lacks for rewriting the files.
+    /// Free space that the disk lacks for rewriting the files. It is 0 at first if they only have dropped data.
     pub lacking_bytes: u64,
     /// True if it may be in damaged files that a repair keeps.
     pub is_in_kept_files: bool,
@@ -48,6 +51,8 @@ pub(in crate::store) struct Erasures {
     journal: Backlog,
     /// For damaged and foreign files together.
     kept_micros: Option<u64>,
+    /// True if the files may have more than dropped data: an erasure that was applied here, or one of which the record is lost.
+    has_erasure: bool,
     has_damaged_files: bool,
     has_foreign_files: bool,
     /// The stamp of the last record that was written, or should have been; 0 if there is none.
@@ -80,14 +85,19 @@ pub(in crate::store) struct Record {
     /// True if `store_micros` is only about dropped rows.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     store_may_wait: bool,
+    /// True if all times are only about dropped data, including what snapshots have replaced.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_only_dropped: bool,
 }
 
 impl Store {
     pub fn erasure_status(&self) -> ErasureStatus {
         let (erasures, now) = (*self.shared.erasures.lock(), self.shared.seams.clock.wall_micros());
+        let age = erasures.oldest_micros().map(|oldest| Duration::from_micros(now.abs_diff(oldest)));
+        let is_due = erasures.has_erasure || age >= Some(DROPPED_BLOCKED_AFTER);
         ErasureStatus {
-            age: erasures.oldest_micros().map(|oldest| Duration::from_micros(now.abs_diff(oldest))),
-            lacking_bytes: erasures.store.lacking_bytes.max(erasures.journal.lacking_bytes),
+            age,
+            lacking_bytes: if is_due { erasures.store.lacking_bytes.max(erasures.journal.lacking_bytes) } else { 0 },
             is_in_kept_files: erasures.has_damaged_files,
             is_in_foreign_files: erasures.has_foreign_files,
         }
@@ -118,7 +128,7 @@ impl Shared {
     pub(in crate::store) fn note_erasures(&self, changes: &Changes) {
         let mut beginnings = changes.entities.iter().filter_map(|change| change.beginning.as_ref());
         if beginnings.any(StoredEvent::is_erasure) || changes.agenda.iter().any(AgendaChange::ends_erasure) {
-            self.note_in_all_files();
+            self.note_in_all_files(true);
         }
     }
 
@@ -140,10 +150,16 @@ impl Shared {
         }
     }
 
-    pub(in crate::store) fn note_in_all_files(&self) {
+    /// Notes that a snapshot replaces a replica's data.
+    pub(in crate::store) fn note_replaced(&self) {
+        self.note_in_all_files(false);
+    }
+
+    fn note_in_all_files(&self, is_erasure: bool) {
         if self.config.tracks_erasures {
             let now = self.seams.clock.wall_micros();
             let mut erasures = self.erasures.lock();
+            erasures.has_erasure |= is_erasure;
             erasures.store.later_micros.get_or_insert(now);
             erasures.journal.later_micros.get_or_insert(now);
         }
@@ -159,7 +175,7 @@ impl Shared {
         if saved.take_if(|saved| saved.stamp < stamp_min).is_some() {
             tracing::warn!("{FILE} is older than the store, so all files are cleaned of erased data");
         }
-        let Record { store_micros, journal_micros, kept_micros, is_complete, stamp, store_may_wait } =
+        let Record { store_micros, journal_micros, kept_micros, is_complete, stamp, store_may_wait, is_only_dropped } =
             saved.unwrap_or_default();
         let since = |later_micros| Backlog { later_micros, ..Backlog::default() };
         *self.erasures.lock() = Erasures {
@@ -167,13 +183,14 @@ impl Shared {
             dropped: since(store_micros.filter(|_| store_may_wait)),
             journal: since(journal_micros),
             kept_micros,
+            has_erasure: !is_only_dropped && store_micros.or(journal_micros).is_some(),
             stamp: stamp.max(stamp_min),
             ..Erasures::default()
         };
         *self.saved_erasures.lock() = saved;
         let is_new = self.queue.lock().is_new();
         if !is_complete && !is_new {
-            self.note_in_all_files();
+            self.note_in_all_files(true);
         }
     }
 
@@ -184,7 +201,12 @@ impl Shared {
             return Ok(());
         }
         let mut saved = self.saved_erasures.lock();
-        let Erasures { store, dropped, journal, kept_micros, stamp, .. } = *self.erasures.lock();
+        let (Erasures { store, dropped, journal, kept_micros, has_erasure, stamp, .. }, is_pending) = {
+            let mut erasures = self.erasures.lock();
+            let is_pending = erasures.are_in_store() || erasures.journal.is_pending();
+            erasures.has_erasure &= is_pending;
+            (*erasures, is_pending)
+        };
         let mut record = Record {
             store_micros: store.oldest_micros().into_iter().chain(dropped.oldest_micros()).min(),
             journal_micros: journal.oldest_micros(),
@@ -192,6 +214,7 @@ impl Shared {
             is_complete: true,
             stamp,
             store_may_wait: dropped.is_pending() && !store.is_pending(),
+            is_only_dropped: is_pending && !has_erasure,
         };
         if *saved == Some(record) {
             return Ok(());

@@ -11,6 +11,8 @@
 //! | other received snapshots, restores, copies of the file or the journal | [`Shared::kept_bytes`] |
 //! | the preparation of a split, and jobs that add rows | [`Purpose::Growth`] |
 //! | a snapshot that is read, for a node or for the archive | half of the room: see [`crate::store::long_reads`] |
+//!
+//! Only work that frees room uses the reserve: removals, and a snapshot that replaces old data on a disk that is already low.
 
 use std::io;
 use std::sync::Arc;
@@ -97,6 +99,18 @@ impl Shared {
     pub(in crate::store) fn spare_bytes(&self) -> u64 {
         let space = self.space();
         space.with_reusable(self.reusable_bytes()).free.saturating_sub(self.kept_bytes(space))
+    }
+
+    /// The bytes that a snapshot may take if it leaves only a third of the reserve. Free pages do not count below a quarter,
+    /// because the engine may prefer new ones.
+    pub(in crate::store) fn replacing_bytes(&self) -> u64 {
+        let space = self.space();
+        let reserve = space.reserve(self.config.reserve_bytes);
+        if space.free < reserve / 4 {
+            return 0;
+        }
+        let kept_bytes = reserve / 3 + 2 * self.queue.lock().pending_bytes(&self.config);
+        space.with_reusable(self.reusable_bytes()).free.saturating_sub(kept_bytes)
     }
 
     /// Snapshots and copies of the file also leave room for the changes that are on their way into the file.

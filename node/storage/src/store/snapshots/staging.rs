@@ -33,7 +33,15 @@ pub struct Staging {
     agenda: Vec<AgendaChange>,
     states: BTreeSet<(String, u32)>,
     keeps_derived: bool,
-    leaves_headroom: bool,
+    limit: Limit,
+}
+
+/// The point at which a snapshot has taken too much room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Limit {
+    Headroom,
+    AboveReserve,
+    WithinReserve,
 }
 
 /// A snapshot that is on disk as the content of its shard, but not yet visible to readers. See [`Self::publish`].
@@ -50,6 +58,8 @@ pub struct Installed {
 pub struct SnapshotRoom {
     /// Bytes that they may take without reaching the disk's reserve.
     pub spare_bytes: u64,
+    /// The same for those that [may use a part of the reserve](Staging::using_reserve).
+    pub replacing_bytes: u64,
     /// Size of the store's file.
     pub file_bytes: u64,
 }
@@ -64,24 +74,35 @@ pub(in crate::store) struct Reservation {
 impl Store {
     pub async fn room_for_snapshots(&self) -> SnapshotRoom {
         let shared = self.shared.clone();
-        let spare_bytes = self.shared.seams.spawner.blocking(move || shared.spare_bytes()).await;
-        SnapshotRoom { spare_bytes, file_bytes: self.shared.file_size.lock().bytes() }
+        let measure = move || (shared.spare_bytes(), shared.replacing_bytes());
+        let (spare_bytes, replacing_bytes) = self.shared.seams.spawner.blocking(measure).await;
+        SnapshotRoom { spare_bytes, replacing_bytes, file_bytes: self.shared.file_size.lock().bytes() }
     }
 
     /// Fails unless so many bytes of a snapshot or a restore fit above the disk's reserve.
     pub async fn check_room_for_copy(&self, bytes: u64) -> Result<(), Error> {
-        self.check_spare_bytes(DISK_BYTES_PER_BYTE * bytes).await
+        self.check_fits(DISK_BYTES_PER_BYTE * bytes, Limit::AboveReserve).await
     }
 
-    async fn check_spare_bytes(&self, bytes: u64) -> Result<(), Error> {
+    async fn check_fits(&self, bytes: u64, limit: Limit) -> Result<(), Error> {
+        let shared = self.shared.clone();
+        let headroom_bytes = match limit {
+            Limit::Headroom => self.shared.seams.spawner.blocking(move || shared.headroom_bytes()).await,
+            Limit::AboveReserve | Limit::WithinReserve => 0,
+        };
+        let fits = |room: SnapshotRoom| {
+            let room_bytes = if limit == Limit::WithinReserve { room.replacing_bytes } else { room.spare_bytes };
+            room_bytes > bytes + headroom_bytes
+        };
+
         let room = self.room_for_snapshots().await;
-        if room.spare_bytes > bytes {
+        if fits(room) {
             return Ok(());
         }
         // That estimate is cautious about pages that are not synced or not counted.
         self.checkpoint().await?;
         self.count_pages(room.file_bytes / COUNTS_PER_FILE).await?;
-        if self.room_for_snapshots().await.spare_bytes > bytes { Ok(()) } else { Err(Error::NoRoom) }
+        if fits(self.room_for_snapshots().await) { Ok(()) } else { Err(Error::NoRoom) }
     }
 
     /// Begins to receive a snapshot of `shard`. Waits until the rows of abandoned ones are deleted, so that the file holds no
@@ -103,7 +124,7 @@ impl Store {
                         agenda: Vec::new(),
                         states: BTreeSet::new(),
                         keeps_derived: true,
-                        leaves_headroom: false,
+                        limit: Limit::AboveReserve,
                     });
                 }
             }
@@ -126,7 +147,13 @@ impl Staging {
     /// Refuses the chunks that would take the [headroom](crate::disk::Space::headroom) for commands, for a replica that can go elsewhere
     /// or wait.
     pub fn leaving_headroom(mut self) -> Self {
-        self.leaves_headroom = true;
+        self.limit = Limit::Headroom;
+        self
+    }
+
+    /// Lets the chunks take two thirds of the reserve, for a snapshot that frees the room of the data that it replaces.
+    pub fn using_reserve(mut self) -> Self {
+        self.limit = Limit::WithinReserve;
         self
     }
 
@@ -148,12 +175,7 @@ impl Staging {
     /// Verifies and writes the next chunk, without an fsync, if the disk has room. A refused chunk has no effect, and a cancelled call can be
     /// repeated.
     pub async fn add(&mut self, chunk: Bytes) -> Result<(), Error> {
-        let mut needed_bytes = DISK_BYTES_PER_BYTE * chunk.len() as u64;
-        if self.leaves_headroom {
-            let shared = self.store.shared.clone();
-            needed_bytes += self.store.shared.seams.spawner.blocking(move || shared.headroom_bytes()).await;
-        }
-        self.store.check_spare_bytes(needed_bytes).await?;
+        self.store.check_fits(DISK_BYTES_PER_BYTE * chunk.len() as u64, self.limit).await?;
 
         let (received, reservation) = (self.received.clone(), self.reservation.clone());
         let keeps_derived = self.keeps_derived;
@@ -192,7 +214,7 @@ impl Staging {
             // The snapshot may include erasures of what it replaces, and does not tell how old they are. They are noted under the
             // queue's lock, so that the checkpoint which installs it saves the note first.
             if queue.head(reservation.shard).is_some_and(|head| head.applied.is_some()) {
-                shared.note_in_all_files();
+                shared.note_replaced();
             }
             queue.install(reservation.shard, head)?
         };

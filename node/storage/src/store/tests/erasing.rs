@@ -412,3 +412,21 @@ async fn a_shrinking_store_gives_room_back_repeatedly() {
         assert_eq!((store.statistics().vacuums, disk.file_bytes("store.redb") < before * 2 / 3), (round, true));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn dropped_data_is_no_obstacle_at_first() {
+    let seams = Seams::simulated(1);
+    let node = Node::filled(&seams).await;
+    node.disk.set_free(Some(600 << 20));
+    node.store.shared.note_replaced();
+    minutes(5).await;
+    let disk = node.disk.process_killed();
+    disk.set_free(Some(600 << 20));
+    let node = Node::open(disk, &seams).await;
+    minutes(5).await;
+    assert!(matches!(node.store.erasure_status(), ErasureStatus { age: Some(_), lacking_bytes: 0, .. }));
+
+    node.apply(erasure(3, "ann"), b"").await;
+    minutes(5).await;
+    assert!(node.store.erasure_status().lacking_bytes > 0);
+}
