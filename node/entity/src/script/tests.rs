@@ -88,7 +88,7 @@ fn stored_deployments_stay_readable() {
         (kind.endpoints(), kind.start()[0].body, kind.is_internal("claimed")),
         (&["mail"][..], r#"{"n":1}"#, true)
     );
-    assert_eq!(kind.access().unwrap().shown_at(Some(0)).state(br#"{"owner":"a","name":"b"}"#), r#"{"name":"b"}"#);
+    assert_eq!(kind.access().unwrap().shown_at(Some(2)).state(br#"{"owner":"a","name":"b"}"#), r#"{"name":"b"}"#);
     assert!(registry.indexes("box").is_some() && registry.unique_fields("box").is_some());
     let again = Registry::new().with_deployment(&deployment, None).unwrap();
     assert!(std::ptr::eq(kind.unique(), again.get("box").unwrap().unique()), "equal declarations are kept once");

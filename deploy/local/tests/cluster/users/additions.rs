@@ -131,7 +131,7 @@ async fn only_those_who_see_a_field_may_name_it() {
     for path in [
         "shop.aisle.item?where=@tenant:eq:s&order=cost",
         "shop.aisle.item?where=@tenant:eq:s&where=cost:gt:8",
-        "/v1/totals/shop.aisle.item?where=@tenant:eq:s&group=cost",
+        "/v1/totals/shop.aisle.item?where=@tenant:eq:s&where=cost:gt:0&group=cost",
         "shop.aisle.item/s/a/1?until=cost:ne:8",
     ] {
         Caller(&cluster, "alice").get(path).await;
