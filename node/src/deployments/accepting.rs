@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::ShardId;
@@ -19,6 +20,8 @@ use crate::rehearse;
 use crate::shard::kinds::Kinds;
 
 const NOT_SURVEYED: &str = "a shard has no owner that answers, so it is not known which kinds have entities";
+/// Time for which a first deployment waits for the cluster version, which a new cluster commits just after its start.
+const FOUNDING_TIME: Duration = Duration::from_secs(2);
 
 /// All that is needed to judge a submission, which blocks.
 struct Case {
@@ -40,6 +43,9 @@ impl Deployments {
         let previous = self.program.newest();
         if previous.id < submission.after || (previous.id.number > 0 && previous.deployment.is_none()) {
             return Err(unavailable("the owner of shard 0 lacks the present deployment"));
+        }
+        if previous.id.number == 0 {
+            self.seams.spawner.timeout(FOUNDING_TIME, self.committed.exceeds(ClusterVersion::FLOOR)).await;
         }
         let case = Case {
             submission,
@@ -204,10 +210,10 @@ impl Case {
 fn check_cluster_version(manifest: &Manifest, committed: ClusterVersion) -> Result<(), Refusal> {
     let needed = ClusterVersion::FIELDS_BY_READER;
     match manifest.kinds.iter().find(|(_, definition)| committed < needed && definition.has_additions()) {
-        Some((kind, _)) => Err(Refusal::Unavailable(format!(
+        Some((kind, _)) => Err(Refusal::Mistake(Mistake::new(format!(
             "the kind {kind} has a rule with `shows`, which needs cluster version {needed}, and the cluster has version \
              {committed}; finish the update of all nodes and gateways, without cluster.hold_version, and deploy again"
-        ))),
+        )))),
         None => Ok(()),
     }
 }
