@@ -113,6 +113,7 @@ async fn only_a_deployment_that_passes_is_deployed() {
     assert!(code == 0 && text.contains("cart: 1 entity") && text.contains("counter: 1 entity"), "{text}");
     assert!(text.contains("no script has run"), "{text}");
     changes_are_judged(&project, &rehearse).await;
+    moved_values_need_a_review(&project, &rehearse).await;
 
     copy_archive(Path::new(&archive), Path::new(&earlier));
     let (shown, deploy) =
@@ -135,6 +136,16 @@ async fn only_a_deployment_that_passes_is_deployed() {
     other.kill();
 }
 
+async fn moved_values_need_a_review(project: &Project, rehearse: &[&str]) {
+    let review = "come from hidden data; if that is intended, pass --accept cart/state/cents (cart/ann)";
+    let replays = format!(r#"stateVersion: 1, migrate: "replay", {DUE}"#);
+    let parts = [review, "the state changes at /cents (cart/ann)", "a timer is set"];
+    project.expect(&[(MORE, &replays), ("+ cents", "- cents")], rehearse, 1, &parts).await;
+
+    let computes = "stateVersion: 1, migrate: (old) => ({ ...old, cents: +old.note + 1 }),";
+    project.expect(&[(MORE, computes)], rehearse, 1, &[review]).await;
+}
+
 async fn changes_are_judged(project: &Project, rehearse: &[&str]) {
     let throws = "stateVersion: 1, migrate: (old) => { throw new Error(old.note); },";
     let replays = format!(r#"stateVersion: 1, migrate: "replay", {DUE}"#);
@@ -147,7 +158,6 @@ async fn changes_are_judged(project: &Project, rehearse: &[&str]) {
             1,
             &["does not fit its schema"],
         ),
-        (&[(MORE, &replays), ("+ cents", "- cents")], 0, &["the state changes at /cents (cart/ann)", "a timer is set"]),
         (
             &[(MORE, "stateVersion: 1, migrate: (old) => ({ ...old, code: old.note }),")],
             1,

@@ -58,7 +58,7 @@ const NARROWED: [(&str, &str); 2] = [
 
 fn upload(changes: &[(&str, &str)]) -> Proposal {
     let source = changes.iter().fold(DESK.to_owned(), |source, (from, to)| source.replace(from, to));
-    let accept = ["co/read", "co/state", "co.ticket/read", "co.ticket/run"].map(str::to_owned).into();
+    let accept = ["co/read", "co/state", "co/members", "co.ticket/read", "co.ticket/run"].map(str::to_owned).into();
     Proposal { modules: [("desk.js".to_owned(), source)].into(), accept, ..Proposal::default() }
 }
 
