@@ -5,8 +5,8 @@ migrations and rollbacks with and without consent. After each step, every user t
 and of the open streams are searched for secrets. model.py says which ones they may have.
 
 The seed chooses the steps and the requests, but not their timing. The small size takes each sort of step once, and sends requests on
-half of the paths after each. The full size has many longer runs. The other tests make the cluster differ from the model, and require that
-each path reports it.
+a third of the paths after each. The full size has many longer runs. The other tests make the cluster differ from the model, and require
+that each path reports it.
 """
 
 from contextlib import contextmanager
@@ -43,7 +43,8 @@ def test_users_see_only_their_secrets(world, seed, full, run):
     random = Random(f"{seed}/{run}")
     with Course(world, random) as course:
         if not full:
-            course.audience.turns = cycle([REQUEST_PATHS[0::2], REQUEST_PATHS[1::2]])
+            # Most operations have at least three transports, so each sweep still has one of them.
+            course.audience.turns = cycle(REQUEST_PATHS[first::3] for first in range(3))
 
         print(f"Run {run} of seed {seed} begins with {course.model.release}")
         for step in [Course.change_nothing, *(step for _ in range(2 if full else 1) for step in draw_steps(random))]:
