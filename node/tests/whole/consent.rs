@@ -167,6 +167,11 @@ async fn fields_that_return_need_consent() {
     let shop = with_one_slip().await;
     shop.deploy(slip(EXTRA)).await;
     shop.deploy(slip("")).await;
+    // Further fields are harmless, however many were rolled back.
+    for name in ["second", "third"] {
+        shop.deploy(slip(&EXTRA.replace("extra", name))).await;
+        shop.deploy(slip("")).await;
+    }
     shop.deploy(slip("events: { set: all, noted: t.object({ text }) }")).await;
 
     let changed = slip(&format!("{EXTRA} /* With this comment, it is no rollback. */"));

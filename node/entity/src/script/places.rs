@@ -43,7 +43,9 @@ pub fn overlap(one: &[Option<String>], other: &[Option<String>]) -> bool {
 impl Definition {
     /// The places of states that only a deployment which was rolled back has declared.
     pub fn former_state_paths(&self) -> Vec<Path> {
-        self.lineage.wider.iter().flat_map(|wider| lost_paths(wider, &self.state)).collect()
+        let paths = self.lineage.wider.iter().flat_map(|wider| lost_paths(wider, &self.state));
+        // A merged schema allows any items and entries where its sources said nothing about them.
+        paths.filter(|path| path.last() != Some(&None)).collect()
     }
 
     /// The places in events of this type that a deployment has taken out of the schema.
