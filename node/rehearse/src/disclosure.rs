@@ -1,19 +1,20 @@
 //! Finds what the migration of one state gives away: hidden values in shown fields, and further users in the fields of rules.
 //!
-//! A function `migrate` runs a second time, on a state whose hidden values are all replaced by others. A shown field that then
-//! has another value depends on hidden ones, whether it is a copy, a part or a sum of them. Other conversions cannot be tried
-//! like that, so their results are compared with the values that were known. Scripts block.
+//! A function `migrate` that changes a shown field runs again, on states whose hidden values are [varied](Variation). If the
+//! field then has another value, it depends on hidden ones, whether it is a copy, a part, a sum or a test of them. Other
+//! conversions cannot be tried like that, so their results are compared with the values that were known. Scripts block.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_node_entity::erased::{Error, Kind, State};
 use berth_node_entity::script::{MIGRATED, Migrate, ScriptKind};
-use berth_shared::schema::{Forms, Schema};
+use berth_shared::schema::Forms;
 use serde_json::Value;
 
 use crate::difference::{named, principals_at};
 use crate::leaves;
 use crate::outline::{Outline, names};
+use crate::variation::Variation;
 use crate::view::View;
 
 const MEMBERS: &str = "members/";
@@ -93,14 +94,10 @@ impl Conversion<'_> {
                 return Ok(Places::new());
             }
         } else {
-            match self.migrate_with_other_values(view, script, stored) {
-                Ok(other) => {
-                    let other = shown_places(&other, &view.new_state());
-                    changed.retain(|pointer, values| other.get(pointer) != Some(values));
-                    return Ok(changed);
-                }
+            match self.dependent_places(view, (script, stored), &changed) {
+                Ok(dependent) => return Ok(dependent),
                 Err(error) if error.is_passing() => return Err(error),
-                // The function expects something of a hidden value that its substitute lacks.
+                // The function expects something of a hidden value that even a similar one lacks.
                 Err(_) => {}
             }
         }
@@ -115,14 +112,55 @@ impl Conversion<'_> {
         Ok(changed)
     }
 
-    fn migrate_with_other_values(&self, view: &View<'_>, script: &ScriptKind, stored: &State) -> Result<Value, Error> {
+    /// Those of the `changed` places that have other values if the hidden ones are varied.
+    fn dependent_places(
+        &self,
+        view: &View<'_>,
+        (script, stored): (&ScriptKind, &State),
+        changed: &Places,
+    ) -> Result<Places, Error> {
         let real = parse(&script.state_json(stored)?);
-        let other = with_other_values(&real, &view.old_state(), &Forms::new(self.outlines[0].state_schema()));
-        if other == real {
-            return Ok(self.states[1].clone());
+        let whole = Forms::new(self.outlines[0].state_schema());
+        let vary = |variation: Variation| variation.apply(&real, &view.old_state(), &whole);
+
+        let mut dependent = Places::new();
+        let mut compare = |other: &Value| -> Result<(), Error> {
+            if *other == real || dependent.len() == changed.len() {
+                return Ok(());
+            }
+            let migrated = parse(script.migrate_in_place_of(stored, other.to_string())?.as_bytes());
+            let places = shown_places(&migrated, &view.new_state());
+            let differing = changed.iter().filter(|(pointer, values)| places.get(*pointer) != Some(*values));
+            dependent.extend(differing.map(|(pointer, values)| (pointer.clone(), values.clone())));
+            Ok(())
+        };
+        compare(&vary(Variation::Similar))?;
+
+        let mut succeeds = |other: &Value| match compare(other) {
+            Err(error) if error.is_passing() => Err(error),
+            result => Ok(result.is_ok()),
+        };
+        for other in Variation::EXTREMES.map(vary) {
+            // A field on which the function fails must not cover up what it does with the others.
+            if !succeeds(&other)? {
+                for single in single_changes(&real, &other) {
+                    succeeds(&single)?;
+                }
+            }
         }
-        Ok(parse(script.migrate_in_place_of(stored, other.to_string())?.as_bytes()))
+        Ok(dependent)
     }
+}
+
+/// The states that are like `other` in one field, and like `real` in the rest.
+fn single_changes<'a>(real: &'a Value, other: &'a Value) -> impl Iterator<Item = Value> + use<'a> {
+    let fields: BTreeSet<&str> = names(real).chain(names(other)).collect();
+    fields.into_iter().filter(move |name| real.get(*name) != other.get(*name)).map(move |name| {
+        let mut members = real.as_object().cloned().unwrap_or_default();
+        members.remove(name);
+        members.extend(other.get(name).map(|value| (name.to_owned(), value.clone())));
+        Value::Object(members)
+    })
 }
 
 /// Kinds write only states that can be parsed.
@@ -154,52 +192,4 @@ fn shown(value: &Value, schema: &Forms<'_>) -> Value {
         }
         other => other.clone(),
     }
-}
-
-/// Replaces all that the schema `shown` lacks. The substitutes keep the form of the values, so that code can still work on them.
-fn with_other_values(value: &Value, shown: &Forms<'_>, whole: &Forms<'_>) -> Value {
-    match value {
-        Value::Object(members) => {
-            let replace = |(name, member): (&String, &Value)| {
-                let member_shown = shown.member(name);
-                let member_whole = whole.member(name);
-                let is_hidden_key = member_shown.is_empty() && !member_whole.is_empty() && !whole.declares(name);
-                let key = if is_hidden_key { other_text(name) } else { name.clone() };
-                (key, with_other_values(member, &member_shown, &member_whole))
-            };
-            members.iter().map(replace).collect()
-        }
-        Value::Array(items) => {
-            let item_shown = shown.items();
-            let item_whole = whole.items();
-            // The length of a hidden list is hidden too.
-            let further = items.first().filter(|_| shown.is_empty());
-            items.iter().chain(further).map(|item| with_other_values(item, &item_shown, &item_whole)).collect()
-        }
-        _ if !shown.is_empty() => value.clone(),
-        Value::Null => Value::Null,
-        Value::Bool(flag) => Value::Bool(!flag),
-        Value::Number(_) | Value::String(_) => {
-            let mut listed = whole.iter().filter_map(Schema::listed).flatten();
-            let other = || value.as_str().map_or_else(|| other_number(value), |text| other_text(text).into());
-            listed.find(|listed| *listed != value && !listed.is_null()).cloned().unwrap_or_else(other)
-        }
-    }
-}
-
-fn other_number(number: &Value) -> Value {
-    Value::from(1 + u8::from(*number == 1))
-}
-
-/// A text with other letters and digits, and the same punctuation. A date stays a valid one.
-fn other_text(text: &str) -> String {
-    let is_date = text.split_once('-').is_some_and(|(year, _)| year.len() == 4 && year.parse::<u16>().is_ok());
-    let other = |sign: char| match sign {
-        '0'..='9' => '1',
-        _ if is_date || !sign.is_alphabetic() => sign,
-        'x' => 'y',
-        _ => 'x',
-    };
-    let other: String = text.chars().map(other).collect();
-    if other == text { other + "1" } else { other }
 }

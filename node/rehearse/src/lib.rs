@@ -44,6 +44,7 @@ mod pointer;
 mod previous;
 mod progress;
 mod rehearsal;
+mod variation;
 mod view;
 
 pub use arguments::{Archive, Arguments, Target};

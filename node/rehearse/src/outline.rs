@@ -27,6 +27,9 @@ pub struct Outline {
     pub(crate) hides_past: bool,
     /// The users who may `read`, `delete`, `signal` and `run/COMMAND`, as [`berth_node_entity::access::Audience::names`] names them.
     pub(crate) rules: BTreeMap<String, BTreeSet<String>>,
+    /// The commands that the description lacks, because clients cannot run them. A previous program does not tell them.
+    #[serde(skip)]
+    pub(crate) internal: BTreeSet<String>,
     /// The fields of the state that the rules of descendants name.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) inherited: BTreeSet<String>,
@@ -58,6 +61,7 @@ impl Outline {
         let mut outline =
             Self { state_version: kind.state_version(), description: parse(kind.description()), ..Self::default() };
         outline.shape = kind.shape().map(|shape| shape.0);
+        outline.internal = kind.internal().into_iter().map(str::to_owned).collect();
         let indexes = || kinds.indexes(kind.name()).into_iter().flat_map(|indexes| indexes.iter());
         outline.indexes = indexes().map(|index| index.definition.clone()).collect();
         outline.named_indexes = indexes().filter_map(|it| Some((it.name.clone()?, it.definition.clone()))).collect();
@@ -100,6 +104,11 @@ impl Outline {
 
     pub(crate) fn state_schema(&self) -> &Value {
         &self.description["state"]
+    }
+
+    /// Internal commands count.
+    pub(crate) fn has_command(&self, name: &str) -> bool {
+        self.internal.contains(name) || !self.description["commands"][name].is_null()
     }
 
     pub(crate) fn has_readers(&self) -> bool {

@@ -24,14 +24,17 @@ pub(crate) struct View<'a> {
 impl<'a> View<'a> {
     /// It is empty if `after` has no rules.
     pub(crate) fn all(before: &'a Outline, after: &'a Outline) -> Vec<Self> {
-        let common = if before.shown.is_null() { &*NOTHING } else { &before.shown };
-        let of_all = (!after.shown.is_null()).then(|| Self { users: None, before: vec![common], after: &after.shown });
+        let of_all =
+            (!after.shown.is_null()).then(|| Self { users: None, before: vec![common(before)], after: &after.shown });
+        of_all.into_iter().chain(Self::of_rules(before, after)).collect()
+    }
 
-        let of_rules = after.additions.iter().map(|(users, added)| {
+    /// Only the views of the read rules that add something.
+    pub(crate) fn of_rules(before: &'a Outline, after: &'a Outline) -> impl Iterator<Item = Self> {
+        after.additions.iter().map(move |(users, added)| {
             let earlier = before.additions.iter().filter(|(old, _)| covers(old, users, false)).map(|(_, added)| added);
-            Self { users: Some(users.as_str()), before: earlier.chain([common]).collect(), after: added }
-        });
-        of_all.into_iter().chain(of_rules).collect()
+            Self { users: Some(users.as_str()), before: earlier.chain([common(before)]).collect(), after: added }
+        })
     }
 
     pub(crate) fn old_state(&self) -> Forms<'a> {
@@ -54,4 +57,9 @@ impl<'a> View<'a> {
     pub(crate) fn who(&self) -> String {
         self.users.map_or_else(|| "end users".to_owned(), who_of)
     }
+}
+
+/// The description of what all readers see.
+fn common(outline: &Outline) -> &Value {
+    if outline.shown.is_null() { LazyLock::force(&NOTHING) } else { &outline.shown }
 }

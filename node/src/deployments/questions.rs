@@ -16,6 +16,9 @@ const UNCLAIMED: &str = "Berth claims stored values in the background, and other
 pub(super) enum Question {
     /// Whether the migration works, and its results fit into the named indexes.
     Migration,
+    /// Whether the migration gives away parts of the deleted entities, which it converts only when they are undeleted. So they
+    /// keep their state version, and every deployment asks that. Its findings count among those of [`Self::Migration`].
+    Undeletion,
     /// Whether the kind's first `due` ever makes entities overdue.
     FirstTimers,
     /// The same for any later `due`.
@@ -50,8 +53,16 @@ pub(super) enum Tally {
 }
 
 impl Question {
-    pub(super) const ALL: [Self; 7] =
-        [Self::Migration, Self::FirstTimers, Self::Timers, Self::Expiry, Self::Retiring, Self::Indexes, Self::Unique];
+    pub(super) const ALL: [Self; 8] = [
+        Self::Migration,
+        Self::Undeletion,
+        Self::FirstTimers,
+        Self::Timers,
+        Self::Expiry,
+        Self::Retiring,
+        Self::Indexes,
+        Self::Unique,
+    ];
 
     /// The questions that a deployment raises, each with its kind.
     pub(super) fn between(before: &Registry, after: &Registry, terms: &Terms) -> Vec<(&'static str, Self)> {
@@ -74,6 +85,7 @@ impl Question {
             let (old, new) = (old.definition(), new.definition());
             if new.state_version > 0 && new.migrate != Migrate::None {
                 all.push((name, Self::Migration));
+                all.extend(may_disclose(name, [before, after]).then_some((name, Self::Undeletion)));
             }
             if new.has_expiry() {
                 all.push((name, Self::Expiry));
@@ -89,6 +101,7 @@ impl Question {
     pub(super) fn count(self, kind: &str, tally: Tally) -> String {
         let question = match self {
             Self::Migration => "migration",
+            Self::Undeletion => "undeletion",
             Self::FirstTimers => "first-timers",
             Self::Timers => "timers",
             Self::Expiry => "expiry",
@@ -168,6 +181,10 @@ impl Question {
             .collect()
     }
 
+    fn is_partial(self, kind: &str, uses: &BTreeMap<String, Uses>) -> bool {
+        uses.get(&self.count(kind, Tally::Harmed)).is_some_and(|uses| uses.is_partial)
+    }
+
     /// An entity that was not tried may be the one whose migration shows something.
     fn disclosures(self, kind: &str, kinds: [&Registry; 2], uses: &BTreeMap<String, Uses>) -> Vec<Change> {
         let prefix = self.count(kind, Tally::Disclosed);
@@ -178,15 +195,9 @@ impl Question {
             Some(Change::to_accept(kind, subject, text))
         });
 
-        let may_disclose = || {
-            let [before, after] = kinds;
-            before.get(kind).zip(after.get(kind)).is_some_and(|(old, new)| {
-                old.state_version() != new.state_version()
-                    && Conversion::may_disclose(&Outline::of(&**old, before), &Outline::of(&**new, after))
-            })
-        };
-        let is_partial = uses.get(&self.count(kind, Tally::Harmed)).is_some_and(|uses| uses.is_partial);
-        let untried = (self == Self::Migration && is_partial && may_disclose()).then(|| {
+        let [old, new] = kinds.map(|kinds| kinds.get(kind).map(|kind| kind.state_version()));
+        let is_partial = self.is_partial(kind, uses) || Self::Undeletion.is_partial(kind, uses);
+        let untried = (self == Self::Migration && is_partial && old != new && may_disclose(kind, kinds)).then(|| {
             let text = "not all entities could be tried in time, so the migration may show hidden data to end users";
             Change::to_accept(kind, "untried", text)
         });
@@ -240,7 +251,11 @@ impl Question {
                     format!("only {tried} entities could be tried in time, so `expiresAt` may delete others at once");
                 Change::to_accept(kind, Change::EXPIRY, text)
             }
-            (Self::Expiry, None) => return None,
+            // If the migration's own search is partial too, that has a warning already.
+            (Self::Undeletion, _) if harmed.is_partial && !Self::Migration.is_partial(kind, uses) => {
+                Change::warning(kind, "the migration could not be tried on all deleted entities in time")
+            }
+            (Self::Expiry, None) | (Self::Undeletion, _) => return None,
             (Self::Retiring, Some(entity)) => {
                 let least = if harmed.is_partial { "at least " } else { "" };
                 let ids = if count == 1 { "id that is" } else { "ids that are" };
@@ -265,6 +280,12 @@ impl Question {
             }
         })
     }
+}
+
+/// True if a migration from the serving kind to the proposed one can give anything away.
+fn may_disclose(kind: &str, kinds: [&Registry; 2]) -> bool {
+    let [before, after] = kinds.map(|kinds| kinds.get(kind).map(|kind| Outline::of(&**kind, kinds)));
+    before.zip(after).is_some_and(|(before, after)| Conversion::may_disclose(&before, &after))
 }
 
 /// The hashes of the kind's indexes that decisions can query.

@@ -141,6 +141,19 @@ impl Walk {
             return Ok(more_after.map(|after| position.tried = after).is_some());
         }
 
+        if search.question == Question::Undeletion {
+            let page = shard.deleted_after(kind, position.tried.clone()).await?;
+            for (key, tombstone) in page.entities {
+                check_time()?;
+                match search.try_deleted(shard, (&key, tombstone), &mut advance.uses).await {
+                    Err(Stop::Late) => advance.uses.entry(search.name()).or_default().is_partial = true,
+                    tried => tried?,
+                }
+                key.id().clone_into(&mut position.tried);
+            }
+            return Ok(page.more_after.map(|after| position.tried = after).is_some());
+        }
+
         // The timers of a sample take no time worth showing.
         let is_shown = search.question != Question::Timers;
         if let Some(after) = position.counted.clone().filter(|_| is_shown) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
+use berth_shared::protocol::message::Moment;
 use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::views::release_view::Uses;
 
@@ -18,6 +19,7 @@ use crate::rehearse::judge::{self, Case, Conversion, Folded, Harm, Outline};
 use crate::shard::Shard;
 use crate::shard::executor::migration_step::{SLICE_BYTES, SLICE_EVENTS};
 use crate::shard::messaging::agenda::{self, Removal};
+use crate::shard::state::history::Past;
 use crate::store::{self, EventsPage};
 
 /// The entities that a node looks at for a question that does not need all of them.
@@ -96,6 +98,23 @@ impl Search {
         is_settled && self.looked_at >= SAMPLE_SIZE
     }
 
+    /// Tries the state with which a deleted entity would return, unless that is lost.
+    pub(super) async fn try_deleted(
+        &mut self,
+        shard: &Arc<Shard>,
+        (key, tombstone): (&EntityKey, Version),
+        counts: &mut Counts,
+    ) -> Result<(), Stop> {
+        let version = tombstone.saturating_sub(1);
+        let last = match shard.past(key, Moment::Version(version), self.until).await? {
+            Past::State { json, state_version: Some(stored), .. } => self.serving.upcast_state(stored, &json).ok(),
+            Past::Late => return Err(Stop::Late),
+            _ => None,
+        };
+        let Some(state) = last else { return Ok(()) };
+        self.try_entity(shard, (key, version), state, counts).await
+    }
+
     /// Adds the entity to `counts`, unless it returns an error.
     pub(super) async fn try_entity(
         &mut self,
@@ -107,8 +126,11 @@ impl Search {
         self.looked_at += 1;
         let is_outdated = |kind: &Arc<dyn Kind>| kind.script().is_some_and(|script| script.is_outdated(&state));
         let (is_left_behind, needs_migration) = (is_outdated(&self.serving), is_outdated(&self.proposed));
-        // Between them, these two compute the index rows of each entity once.
-        if matches!((self.question, needs_migration), (Question::Migration, false) | (Question::Indexes, true)) {
+        // Between them, `Migration` and `Indexes` compute the index rows of each entity once.
+        if matches!(
+            (self.question, needs_migration),
+            (Question::Migration | Question::Undeletion, false) | (Question::Indexes, true)
+        ) {
             return Ok(());
         }
 
@@ -130,7 +152,7 @@ impl Search {
             {
                 self.count(counts, Tally::DueFails, &failure(key, &error));
             }
-            // Its migration fails, which that question reports.
+            // Its migration fails. That question reports it, or the entity is deleted and cannot return.
             Err(Stop::Failed(_)) => {}
             Err(stop) => return Err(stop),
         }
@@ -144,12 +166,14 @@ impl Search {
         (key, version): (&EntityKey, Version),
         stored: &State,
     ) -> Result<(Tally, Vec<String>), Stop> {
+        // A slice ends before the tombstone of a deleted entity.
+        let limit = |after: Version| usize::try_from(version - after).unwrap_or(usize::MAX).min(SLICE_EVENTS);
         let read = |after| match after {
             _ if after >= version => Ok(None),
             _ if self.seams.clock.now() > self.until => Err(Stop::Late),
             _ => shard
                 .store()
-                .events(shard.id(), key, after, SLICE_EVENTS, SLICE_BYTES)?
+                .events(shard.id(), key, after, limit(after), SLICE_BYTES)?
                 .map(Some)
                 .ok_or(Stop::Unfinished),
         };
@@ -174,17 +198,17 @@ impl Search {
                 let loss = question.count(kind, if harm.has_empty_field { Tally::Misplaced } else { Tally::Dropped });
                 let losses = harm.dropped.keys().map(|pointer| format!("{loss}{pointer}"));
                 let rewritten = rewritten.first().map(|_| question.count(kind, Tally::Rewritten));
-                let disclosed = self.disclosures(stored, &state, read)?.into_iter();
-                let disclosed = disclosed.map(|subject| question.count(kind, Tally::Disclosed) + &subject);
+                let disclosed = self.disclosures(stored, &state, read)?;
                 (Tally::Fine, losses.chain(rewritten).chain(omitting()).chain(disclosed).collect())
             }
+            Question::Undeletion => (Tally::Fine, self.disclosures(stored, &state, read)?),
             Question::Indexes => (Tally::Fine, omitting().collect()),
             Question::Unique => (Tally::Fine, newly_unique.into_iter().map(of_member).collect()),
             _ => (Tally::Fine, Vec::new()),
         })
     }
 
-    /// The subjects for `--accept` of what the migration gives away. `read` is as for [`judge::migrated`]. Blocks.
+    /// The names of the counts of what the migration gives away. `read` is as for [`judge::migrated`]. Blocks.
     fn disclosures(
         &self,
         stored: &State,
@@ -206,7 +230,8 @@ impl Search {
         let states = states.map(|json| serde_json::from_slice(&json).unwrap_or_default());
 
         let conversion = Conversion { outlines, states: states.each_ref(), script: Some((proposed, stored)) };
-        Ok(conversion.disclosures()?.into_keys().collect())
+        let count = Question::Migration.count(self.kind(), Tally::Disclosed);
+        Ok(conversion.disclosures()?.into_keys().map(|subject| format!("{count}{subject}")).collect())
     }
 
     /// True if the entity waits for a call of its own, and the proposed guard objects. It does not look at descendants. Blocks.

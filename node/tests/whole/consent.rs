@@ -6,12 +6,15 @@ use berth_shared::views::release_view::Proposal;
 use berth_testkit::{GatewayConfig, TestCluster};
 use serde_json::{Value, json};
 
-use crate::rollbacks::{KEY, Shop, with};
+use crate::rollbacks::{KEY, Shop, accepting, with};
 
 const OWNER: &str = "allow.read({ in: 'owner' })";
 const STAFF: &str = "allow.read({ claim: 'role', value: 'staff' })";
 /// Gives the kind `slip` the further field `extra`, and shows it.
 const EXTRA: &str = "state: t.object({ ...fields, extra: t.optional(t.any()) }), shownState: ['title', 'extra']";
+/// Replays the hidden `boss` into the shown `title`.
+const REPLAY: &str =
+    "stateVersion: 1, migrate: 'replay', evolve: { ...evolve, set: (_, it) => ({ ...it, title: it.boss }) }";
 
 /// The kind `slip`, of which its owner sees the `title` and the event `noted`. `more` may replace members.
 fn slip(more: &str) -> Value {
@@ -57,11 +60,10 @@ async fn consents(shop: &Shop, release: Value) -> Vec<String> {
 #[tokio::test(start_paused = true)]
 async fn each_new_access_has_a_name() {
     let shop = with_one_slip().await;
-    let replay =
-        "stateVersion: 1, migrate: 'replay', evolve: { ...evolve, set: (_, it) => ({ ...it, title: it.boss }) }";
     for (more, name) in [
         ("access: [allow.read('anyone')]".to_owned(), "read/anyone"),
         (format!("access: [{OWNER}, allow.run(['set'], 'anyone')]"), "run/set/anyone"),
+        (format!("access: [{OWNER}, allow.run(['set'], 'new')]"), "run/set/new"),
         (format!("access: [{OWNER}, allow.delete('id')]"), "delete/id"),
         ("access: []".to_owned(), "no-rules"),
         ("shownState: ['title', 'cents']".to_owned(), "state/cents"),
@@ -72,7 +74,7 @@ async fn each_new_access_has_a_name() {
         (format!("access: [{OWNER}.shows({{ events: ['set'] }})]"), "read/in:owner/events/set"),
         ("stateVersion: 1, migrate: (old) => ({ ...old, owner: old.boss })".to_owned(), "members/owner"),
         ("stateVersion: 1, migrate: (old) => ({ ...old, title: `May for ${old.boss}` })".to_owned(), "state/title"),
-        (replay.to_owned(), "state/title"),
+        (REPLAY.to_owned(), "state/title"),
         (filling("old.cents / 100"), "state/extra"),
         (filling("old.cents > 100000"), "state/extra"),
         (filling("old.notes.length"), "state/extra"),
@@ -96,7 +98,6 @@ async fn harmless_releases_need_no_consent() {
         EXTRA.to_owned(),
         format!("{new_event}, shownEvents: ['noted', 'paid']"),
         format!("{new_command}, access: [{OWNER}, allow.run(['fix'], {{ in: 'owner' }})]"),
-        format!("access: [{OWNER}, allow.run(['set'], 'new')]"),
         format!("shownState: [], access: [{OWNER}.shows({{ state: ['title'] }})]"),
         "access: [allow.read({ in: 'owner' }, { claim: 'role', value: 'staff' })]".to_owned(),
         "stateVersion: 1, migrate: 'replay'".to_owned(),
@@ -107,6 +108,97 @@ async fn harmless_releases_need_no_consent() {
     ] {
         assert_eq!(consents(&shop, slip(&more)).await, [""; 0], "{more}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn tests_of_hidden_values_need_consent() {
+    let shop = with_one_slip().await;
+    for test in [
+        "old.cents > 0",
+        "old.cents >= 0",
+        "old.cents < 1e9",
+        "old.cents === null",
+        "old.boss !== ''",
+        "old.notes.length > 0",
+        "old.notes.length > 5",
+        "old.born < '2030'",
+        // It fails if all hidden values are empty at once.
+        "old.boss.match(/:/).length > 0 && old.cents !== 0",
+    ] {
+        assert_eq!(consents(&shop, slip(&filling(test))).await, ["slip/state/extra"], "{test}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleted_entities_are_tried_too() {
+    let shop = with_one_slip().await;
+    let copy = slip(&filling("old.notes[0]"));
+    assert_eq!(shop.0.ask("DELETE", "/v1/entities/slip/1", &[], "").await.status, 204);
+    assert_eq!(consents(&shop, copy.clone()).await, ["slip/state/extra"]);
+    assert_eq!(consents(&shop, slip(REPLAY)).await, ["slip/state/title"]);
+
+    // The slip keeps its state version, so any later function may be the one that migrates it.
+    shop.deploy(slip(&filling("'none'"))).await;
+    shop.0.pass(3).await;
+    assert_eq!(consents(&shop, copy.clone()).await, ["slip/state/extra"]);
+
+    assert_eq!(shop.0.ask("DELETE", "/v1/entities/slip/1?erase=true", &[], "").await.status, 204);
+    assert_eq!(consents(&shop, copy).await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn creating_below_stored_entities_needs_consent() {
+    let family = |who: &str| {
+        let source = format!(
+            r#"import {{ allow, kind, t }} from "berth";
+            const send = () => ({{ events: [{{ type: "sent", data: {{}} }}] }});
+            const define = (name, more) => kind({{ name, state: t.object({{ managers: t.array(t.string()) }}),
+                initial: {{ managers: [] }}, commands: {{ send: t.object({{}}) }}, events: {{ sent: t.object({{}}) }},
+                decide: {{ send }}, evolve: {{ sent() {{}} }}, ...more }});
+            define("org", {{}});
+            define("org.invitation", {{ access: [allow.run(["send"], {who})] }});"#
+        );
+        json!({ "modules": { "org.js": source } })
+    };
+    let managers = family("'new', { in: '@org.managers' }");
+    let strangers = family("'new'");
+    let shop = Shop::start(|_| {}).await;
+    shop.deploy(managers.clone()).await;
+    assert_eq!(consents(&shop, strangers.clone()).await, [""; 0]);
+
+    assert_eq!(shop.run("org/acme/send", json!({})).await.status, 200);
+    assert_eq!(consents(&shop, strangers.clone()).await, ["org.invitation/run/send/new"]);
+
+    shop.deploy(accepting(strangers, "org.invitation/run")).await;
+    assert_eq!(consents(&shop, managers).await, [""; 0], "the narrower rule needs none");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_internal_command_is_not_new() {
+    let commands = "commands: { set: all, fix: all }, decide: { set, fix: set }";
+    let shop = with_one_slip().await;
+    shop.deploy(slip(&format!("{commands}, internal: ['fix']"))).await;
+
+    let open = slip(&format!("{commands}, access: [{OWNER}, allow.run(['fix'], 'anyone')]"));
+    assert_eq!(consents(&shop, open).await, ["slip/run/fix/anyone"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_additions_get_warnings() {
+    let adding = format!("access: [{OWNER}, {STAFF}.shows({{ state: ['cents'], events: ['set'] }})]");
+    let shop = Shop::start(|_| {}).await;
+    shop.deploy(slip(&adding)).await;
+    let changes = async |more: &str| shop.deploy(with(slip(more), "dryRun", json!(true))).await;
+
+    let lost = changes(&format!("access: [{OWNER}, {STAFF}]")).await;
+    for part in ["/cents of the state", r#"the event \"set\""#] {
+        assert!(lost.contains(&format!("role=staff would no longer see {part}")), "{lost}");
+    }
+
+    let kept =
+        changes(&format!("access: [{OWNER}, {STAFF}], shownState: ['title', 'cents'], shownEvents: ['noted', 'set']"))
+            .await;
+    assert!(!kept.contains("no longer see"), "{kept}");
 }
 
 #[tokio::test(start_paused = true)]

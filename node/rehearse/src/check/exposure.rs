@@ -5,6 +5,7 @@ use berth_node_entity::Registry;
 use berth_node_entity::script::places::{Path, new_paths, overlap};
 use berth_node_entity::script::{Change, Definition, Terms};
 use berth_shared::field_path::{FieldPath, Step};
+use berth_shared::key::root_kind;
 use berth_shared::schema::{Forms, Schema};
 use serde_json::Value;
 
@@ -29,6 +30,8 @@ pub(crate) struct Exposure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reach {
     Stored,
+    /// The right to create an entity. Its command can read and change the stored relatives of any kind.
+    Family,
     /// A part of states or events that the earlier release declares, and hides.
     Hidden,
     /// A part that it does not declare.
@@ -59,12 +62,16 @@ pub fn new_access(before: &Registry, after: &Registry, terms: &Terms) -> Vec<Cha
         let earlier = Outline::of(&**old, before);
         let later = Outline::of(&**new, after);
 
+        let mut family = before.iter().map(|other| other.name()).filter(|other| root_kind(other) == root_kind(kind));
+        let has_family = family.any(|other| terms.may_have_entities(other));
+
         for exposure in between(&earlier, &later) {
-            let needs_consent = terms.may_have_entities(kind)
-                && exposure.reaches_stored_data(script.definition(), &later, terms.is_rollback);
+            let has_entities = if exposure.reach == Reach::Family { has_family } else { terms.may_have_entities(kind) };
+            let needs_consent =
+                has_entities && exposure.reaches_stored_data(script.definition(), &later, terms.is_rollback);
             changes.push(match exposure.reach {
                 _ if needs_consent => Change::to_accept(kind, &exposure.name, exposure.text),
-                Reach::Later => Change::warning(kind, exposure.text),
+                Reach::Family | Reach::Later => Change::warning(kind, exposure.text),
                 Reach::Stored | Reach::Hidden | Reach::Undeclared => Change::note(kind, exposure.text),
             });
         }
@@ -154,7 +161,7 @@ fn new_parts(view: &View<'_>, before: &Outline) -> Vec<Exposure> {
     found
 }
 
-fn part_of(whole: &str, path: &Path) -> String {
+pub(super) fn part_of(whole: &str, path: &Path) -> String {
     if path.is_empty() { whole.to_owned() } else { format!("{} of {whole}", pointer(path)) }
 }
 
@@ -169,7 +176,7 @@ impl Exposure {
     /// The files of a rollback have served before, so they may have stored all that they declare.
     fn reaches_stored_data(&self, before: &Definition, after: &Outline, is_rollback: bool) -> bool {
         let (path, former) = match (self.reach, &self.subject) {
-            (Reach::Stored, _) => return true,
+            (Reach::Stored | Reach::Family, _) => return true,
             (Reach::Later, _) | (_, Subject::All | Subject::Future) => return false,
             (_, Subject::State(path)) => (path, before.former_state_paths()),
             (_, Subject::Event(event, path)) => (path, before.former_event_paths(event)),
@@ -233,8 +240,16 @@ fn new_rules(before: &Outline, after: &Outline) -> Vec<Exposure> {
         };
         let (who, verb) = (who_of(users), verb_of(action));
         let text = format!("{who} could newly {verb}{}", if creates { " to create an entity" } else { "" });
-        let is_new_command = action.strip_prefix("run/").is_some_and(|it| before.description["commands"][it].is_null());
-        let reach = if creates || is_new_command || action == "signal" { Reach::Later } else { Reach::Stored };
+        let is_new_command = action.strip_prefix("run/").is_some_and(|command| !before.has_command(command));
+        let reach = if is_new_command || action == "signal" {
+            Reach::Later
+        } else if creates {
+            // A narrower rule gains only erased ids, which have no data.
+            let mut earlier = before.rules.get(action).into_iter().flatten();
+            if earlier.any(|old| narrows_creation(old, users)) { Reach::Later } else { Reach::Family }
+        } else {
+            Reach::Stored
+        };
         found.push(Exposure { name: format!("{action}/{users}"), text, subject, reach });
     }
     for command in after.erasing().filter(|command| before.erasing().all(|old| old != *command)) {
@@ -252,6 +267,12 @@ pub(crate) fn covers(old: &str, new: &str, is_child: bool) -> bool {
         return old == new || (old == "anyone" && !is_child);
     }
     old.split('&').all(|condition| condition == "anyone" || has(condition))
+}
+
+/// True if the rule `old` lets users create entities, and `new` has all its conditions.
+fn narrows_creation(old: &str, new: &str) -> bool {
+    let has = |condition: &str| condition == "anyone" || new.split('&').any(|own| own == condition);
+    old.split('&').any(|condition| condition == "new") && old.split('&').all(has)
 }
 
 fn users_of(condition: &str) -> String {

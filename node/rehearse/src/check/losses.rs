@@ -9,8 +9,9 @@ use berth_shared::field_path::FieldPath;
 use berth_shared::schema::Forms;
 use serde_json::Value;
 
-use super::exposure::{HIDDEN, further_rules, pointer, verb_of, who_of};
+use super::exposure::{HIDDEN, further_rules, part_of, pointer, verb_of, who_of};
 use crate::outline::{Outline, names};
+use crate::view::View;
 
 /// Warnings about the deployed kinds of `before` that clients get less of in `after`. It needs no data.
 pub fn lost_access(before: &Registry, after: &Registry) -> Vec<Change> {
@@ -51,6 +52,23 @@ pub(super) fn of_end_users(before: &Outline, after: &Outline) -> Vec<String> {
     }
     if [old, new].iter().all(|shown| names(&shown["commands"]).next().is_some()) {
         texts.extend(hidden_parts("replies", &old["reply"], &new["reply"]));
+    }
+    texts.extend(View::of_rules(after, before).flat_map(|view| lost_additions(&view)));
+    texts
+}
+
+/// The parts that a read rule no longer adds. The view looks back, so they are those that it gains.
+fn lost_additions(view: &View<'_>) -> Vec<String> {
+    let mut lost = vec![("the state".to_owned(), new_paths(view.old_state(), view.new_state()))];
+    for event in names(&view.after["events"]).filter(|name| *name != HIDDEN) {
+        let paths = new_paths(view.old_event(event), Forms::new(&view.after["events"][event]));
+        lost.push((format!("the event {event:?}"), paths));
+    }
+
+    let mut texts = Vec::new();
+    for (whole, paths) in lost {
+        let parts = paths.iter().map(|path| part_of(&whole, path));
+        texts.extend(parts.map(|part| format!("{} would no longer see {part}", view.who())));
     }
     texts
 }

@@ -89,6 +89,13 @@ impl Shard {
         stored::with_entities(&self.store, self.id)
     }
 
+    /// See [`stored::deleted`].
+    pub async fn deleted_after(&self, kind: &'static str, after: String) -> Result<stored::Deleted, store::Error> {
+        let store = self.store.clone();
+        let id = self.id;
+        self.scan(move || stored::deleted(&store, id, kind, after)).await
+    }
+
     /// See [`stored::reusable_ids`].
     pub async fn reusable_ids(
         &self,

@@ -1,15 +1,24 @@
-//! Finds the kinds that have entities in a shard, and the ids that child kinds retire. It blocks.
+//! Finds the kinds that have entities in a shard, its deleted entities, and the ids that child kinds retire. It blocks.
 
 use std::collections::BTreeSet;
 
 use berth_node_entity::Registry;
 use berth_node_storage::store::{Error, ShardView, Span, Store, StoredEvent};
-use berth_shared::ids::ShardId;
+use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
 
 /// A kind with more erased entities than this counts as having entities, so that the search is quick.
 const ROWS_MAX: usize = 50_000;
 const PAGE_ROWS_MAX: usize = 1024;
+
+/// The entities in one page of a kind's ids that are deleted, and not erased.
+#[derive(Debug)]
+pub struct Deleted {
+    /// Each with the version of its tombstone.
+    pub entities: Vec<(EntityKey, Version)>,
+    /// The id after which to continue; `None` at the end.
+    pub more_after: Option<String>,
+}
 
 /// Deleted entities count, because they have a history. Erased ones do not.
 pub fn with_entities(store: &Store, shard: ShardId) -> Result<BTreeSet<String>, Error> {
@@ -42,18 +51,29 @@ pub fn reusable_ids(
     (kinds, kind): (&Registry, &str),
     after: String,
 ) -> Result<(Vec<EntityKey>, Option<String>), Error> {
+    let Deleted { entities, more_after } = deleted(store, shard, kind, after)?;
+    let mut found = Vec::new();
+    for (key, _) in entities {
+        if !has_descendants(store, shard, kinds, &key)? {
+            found.push(key);
+        }
+    }
+    Ok((found, more_after))
+}
+
+/// Searches one page of the ids that follow `after`.
+pub fn deleted(store: &Store, shard: ShardId, kind: &str, after: String) -> Result<Deleted, Error> {
     let span = Span { kind: kind.to_owned(), prefix: String::new() };
     let page = store.list_all(&span, &[(shard, after)], PAGE_ROWS_MAX)?.pop().unwrap_or_default();
     let view = store.shard_view(shard)?;
 
-    let mut found = Vec::new();
+    let mut entities = Vec::new();
     for key in page.entities.iter().filter_map(|(id, _)| EntityKey::new(kind, id).ok()) {
-        let is_deleted = tombstone(&view, &key)?.is_some_and(|last| !last.is_erasure());
-        if is_deleted && !has_descendants(store, shard, kinds, &key)? {
-            found.push(key);
+        if let Some(last) = tombstone(&view, &key)?.filter(|last| !last.is_erasure()) {
+            entities.push((key, last.version));
         }
     }
-    Ok((found, page.more_after))
+    Ok(Deleted { entities, more_after: page.more_after })
 }
 
 /// True if the entity's last event has erased it.
