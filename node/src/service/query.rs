@@ -121,10 +121,24 @@ impl Service {
     ) {
         let (owners, now, has_includes) = (self.owners.clone(), self.seams.clock.now(), includes.is_some());
         let (viewers, view, has_member) = (audience.viewers(), audience.view(), audience.has_member());
+        let user = audience.user.clone();
         let plan = self.plan(selection, &[], includes, audience);
+        // Gateways advise the index that a page lacks, so it must be one that this user could use.
+        let advised = user.filter(|_| matches!(plan, Err(Error::NoIndex(_)))).and_then(|user| {
+            let ancestor = user.deciding_ancestor()?;
+            let hosted = self.shard_table.all();
+            let reader = hosted.iter().find(|hosted| hosted.reader.shard.holds(ancestor))?.reader.clone();
+            Some((user, reader, selection.kind.clone(), selection.parts.first()?.1))
+        });
         // Half of the time, so that the states found by then still reach the gateway.
         let prepared = self.prepare(selection, plan, view, now + deadline.since(now) / 2, deadline);
         let read = async move {
+            if let Some((user, reader, kind, consistency)) = advised
+                && let Some(refusal) = Box::pin(user.refusal_by_ancestors(&reader, &kind, consistency)).await
+            {
+                return Err(refusal);
+            }
+
             let (query, not_hosted) = prepared?;
             let state_version = query.plan.deployed_version();
             let (mut page, included) = query.page_with_relatives(paging).await?;

@@ -11,8 +11,8 @@ pub const NOT_DELETABLE: &str = "not-deletable";
 
 /// Replaces the text of the refusal for a command that [does more](OnLastState::DoesMore) than erase a deleted entity.
 pub const DOES_MORE_DETAIL: &str = "the entity or an ancestor is deleted, so a command may only erase it, but this one also has a call, \
-                                    a message, a reply, a run, a read or a query; use a command without those, or DELETE with erase=true. \
-                                    An erasure cannot be undone";
+                                    a message, a reply, a run, a read or a query; use a command without those, or ask an \
+                                    operator to undelete or erase it. An erasure cannot be undone";
 
 /// The fate of an erasing command that is decided on the [last state](state_to_erase) of a deleted entity.
 #[derive(Debug)]

@@ -237,6 +237,7 @@ fn runs_reach_deleted_relatives_only_on_request() {
     let decide = "(_, { n }, { run }) => {
         if (n === 'withdraw') return { ...set(1), delete: true };
         if (n === 'use') return { erase: true };
+        if (n === 'cash') return run({ kind: 'a.b', id: 'x/3', command: 'go', body: { n: 'use' } }), { erase: true };
         run({ kind: 'a.b', id: 'x/2', command: 'go', body: { n: n.step }, ifExists: n.ifExists });
         return set(1);
     }";
@@ -247,6 +248,8 @@ fn runs_reach_deleted_relatives_only_on_request() {
     let plain = refusal(json!({ "step": "use" }));
     assert!(plain["code"] == "id-retired" && plain.to_string().contains("ifExists: false"), "{plain}");
     assert_eq!(refusal(json!({ "step": "use", "ifExists": true }))["code"], "not-found");
+    let doing_more = refusal(json!({ "step": "cash", "ifExists": false })).to_string();
+    assert!(doing_more.contains("ask an operator") && !doing_more.contains("DELETE"), "{doing_more}");
     assert!(refusal(json!({ "step": "use", "ifExists": false })).is_null());
     assert!(refusal(json!({ "step": "withdraw" })).is_null(), "the erasure has freed the id");
 }

@@ -32,6 +32,7 @@ use crate::Shard;
 use crate::reads::family::Ancestors;
 use crate::reads::grounds::{self, Grounds};
 use crate::reads::polling::{Poll, Polled};
+use crate::reads::query;
 use crate::reads::reader::{EntityState, Error, Reader, Warrant};
 use crate::reads::wakers::Wakers;
 use crate::state::summary;
@@ -182,6 +183,25 @@ impl EndUser {
         let registry = reader.shard.newest_registry();
         user.take_rules(&registry, kind);
         user.may_read_range(user.grounds_below(reader, &registry, key, present))
+    }
+
+    /// The refusal that the present ancestors would give a query whose index does not exist. `None` if they allow it, or cannot
+    /// be read.
+    pub async fn refusal_by_ancestors(
+        &self,
+        reader: &Reader,
+        kind: &str,
+        consistency: Consistency,
+    ) -> Option<query::Error> {
+        let key = self.deciding_ancestor()?;
+        let present = reader.present(key, consistency, Duration::ZERO).await.ok()?;
+        let mut user = self.clone();
+        let registry = reader.shard.newest_registry();
+        user.take_rules(&registry, kind);
+
+        let grounds = user.grounds_below(reader, &registry, key, present);
+        let refusal = user.hidden_field(&grounds).map_or(query::Error::NoReader, query::Error::HiddenField);
+        (!user.may_read_range(grounds).ok()?).then_some(refusal)
     }
 
     /// The states that the rules for reading name, of the ancestor `key` and those above it. The rules must be those of `registry`.

@@ -142,6 +142,24 @@ async fn only_those_who_see_a_field_may_name_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_those_who_could_use_an_index_are_advised_of_it() {
+    let cluster = started().await;
+    set(&cluster, "shop/s", json!({ "members": ["key:alice", "key:bob"] })).await;
+    for query in ["where=cost:eq:7&order=name", "where=cost:eq:7&order=-@updated"] {
+        let request = format!("GET shop.aisle.item?where=@tenant:eq:s&{query}");
+        for (name, code, detail) in
+            [("alice", "no-index", "`indexes`"), ("bob", "forbidden", "shows the field cost"), ("eve", "forbidden", "")]
+        {
+            let problem = Caller(&cluster, name).send(&request, &[], "").await.json();
+            assert!(
+                problem["code"] == code && problem["detail"].as_str().unwrap().contains(detail),
+                "{name}: {problem}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn streams_follow_a_change_of_role() {
     for features in [&[][..], &["frames"]] {
         let cluster = started().await;

@@ -36,7 +36,7 @@ const KEPT_TIME: Duration = Duration::from_secs(150);
 
 const LOADING: &str = "the last state of a deleted entity is being read, and nothing was written; try again";
 const UNMIGRATED: &str = "the command may erase a deleted entity, whose last state cannot be migrated, and nothing was written; \
-                          repair the migrate of its kind, or send DELETE with erase=true, which erases it for good";
+                          ask an operator to repair the migrate of its kind, or to erase the entity for good";
 
 pub(in crate::executor) struct LastStates {
     shard: Arc<Shard>,
