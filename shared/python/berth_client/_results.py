@@ -4,9 +4,7 @@ import functools
 import logging
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Annotated, Any, Generic, Literal, NotRequired, TypeVar, cast
-
-from typing_extensions import TypedDict
+from typing import TYPE_CHECKING, Annotated, Any, Generic, Literal, NotRequired, TypedDict, TypeVar, cast
 
 from ._json import ABSENT
 from ._record import Record, record

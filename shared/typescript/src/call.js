@@ -356,7 +356,7 @@ export class Transport {
         if (response.ok && this.#isFailing) this.link.wake();
         this.#isFailing &&= !response.ok;
         if (response.ok) this.reach.note(true);
-        // In Node.js 20, a read of the body never ends if the abort comes just after its last byte.
+        // The option `fetch` may give a body whose read outlasts the abort.
         answer = await unlessAborted(read(response), signal);
         if (response.ok && answer.body?.version !== undefined) progress?.({ version: answer.body.version, id: answer.body.id });
       }

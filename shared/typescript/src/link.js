@@ -72,7 +72,7 @@ export class Link {
   constructor(options, route) {
     // In workerd, a socket belongs to one request, but a client may serve many.
     const obstacle =
-      (typeof WebSocket === "undefined" && "this runtime has no WebSocket; Node.js 20 needs --experimental-websocket") ||
+      (typeof WebSocket === "undefined" && "this runtime has no WebSocket") ||
       (options.socket === false && "the option socket is false") ||
       (!options.socket && (options.fetch || options.headers) && "a client with its own fetch or headers needs socket: true") ||
       (!options.socket && "WebSocketPair" in globalThis && "a client in workerd needs socket: true");

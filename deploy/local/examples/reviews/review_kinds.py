@@ -6,10 +6,9 @@ import enum
 import typing
 
 import berth_client
-import typing_extensions
 
 
-class ReviewStateReview(typing_extensions.TypedDict):
+class ReviewStateReview(typing.TypedDict):
     product: str
     stars: int
     text: str
@@ -18,7 +17,7 @@ class ReviewStateReview(typing_extensions.TypedDict):
 ReviewStateStatus: typing.TypeAlias = typing.Literal["new", "checking", "published", "blocked", "unchecked"]
 
 
-class ReviewState(typing_extensions.TypedDict):
+class ReviewState(typing.TypedDict):
     review: typing.Optional[ReviewStateReview]
     status: ReviewStateStatus
 
@@ -26,29 +25,29 @@ class ReviewState(typing_extensions.TypedDict):
 ReviewReply: typing.TypeAlias = typing.Any
 
 
-class ReviewSubmit(typing_extensions.TypedDict):
+class ReviewSubmit(typing.TypedDict):
     product: str
     stars: int
     text: str
 
 
-class ReviewBlockedData(typing_extensions.TypedDict):
+class ReviewBlockedData(typing.TypedDict):
     pass
 
 
-class ReviewPublishedData(typing_extensions.TypedDict):
+class ReviewPublishedData(typing.TypedDict):
     product: str
     stars: int
     text: str
 
 
-class ReviewSubmittedData(typing_extensions.TypedDict):
+class ReviewSubmittedData(typing.TypedDict):
     product: str
     stars: int
     text: str
 
 
-class ReviewUncheckedData(typing_extensions.TypedDict):
+class ReviewUncheckedData(typing.TypedDict):
     pass
 
 

@@ -46,14 +46,14 @@ impl Inputs {
         };
         // Members are read-only, so that the narrower type fits its twin.
         let member = |field: &Field| {
-            let source = format!("typing_extensions.ReadOnly[{}]", quoted(&self.source(&field.shape, types)));
+            let source = format!("typing.ReadOnly[{}]", quoted(&self.source(&field.shape, types)));
             let source = if field.is_required { source } else { format!("typing.NotRequired[{source}]") };
             format!("    {}: {source},\n", quoted(&field.name))
         };
         let declared = self.0.iter().filter_map(|(name, twin)| match &types.get(name)?.body {
             Body::Record(fields) => {
                 let members: String = fields.iter().map(member).collect();
-                Some(format!("{twin} = typing_extensions.TypedDict(\"{twin}\", {{\n{members}}})\n"))
+                Some(format!("{twin} = typing.TypedDict(\"{twin}\", {{\n{members}}})\n"))
             }
             Body::Union(shapes) => Some(alias(twin, shapes)),
             Body::Alias(shape) => Some(alias(twin, std::slice::from_ref(shape))),

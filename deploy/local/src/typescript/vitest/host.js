@@ -126,25 +126,8 @@ const native = {
   },
 };
 
-/** Node.js 20 lacks `JSON.rawJSON`. "berth/shared" gets a stand-in, and keeps it. */
-async function importShared() {
-  if ("rawJSON" in JSON) return import("berth/shared");
-  const mark = crypto.randomUUID();
-  const marked = new RegExp(`"${mark}([^"]*)"`, "g");
-  Object.assign(JSON, {
-    rawJSON: (/** @type {string} */ text) => mark + text,
-    stringify: (/** @type {[any]} */ ...all) => stringify(...all)?.replace(marked, "$1"),
-  });
-  try {
-    return await import("berth/shared");
-  } finally {
-    Reflect.deleteProperty(JSON, "rawJSON");
-    JSON.stringify = stringify;
-  }
-}
-
 Reflect.set(globalThis, "berthNative", native);
-const { Mistake, Rejection } = await importShared();
+const { Mistake, Rejection } = await import("berth/shared");
 const { define, kinds } = await import("berth/definition");
 const { noteVariables } = await import("berth/variables");
 const { noteRejection } = await import("berth/advice");
