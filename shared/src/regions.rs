@@ -73,7 +73,7 @@ impl Regions {
         }
         let is_disputed = votes.len() > 1;
         let winner = votes.into_iter().min_by_key(|(_, votes)| Reverse(*votes));
-        let preferred = winner.map(|(list, _)| list.to_vec()).unwrap_or_default();
+        let preferred = winner.map_or_default(|(list, _)| list.to_vec());
         if sites.iter().all(|site| site.region.is_none()) {
             return Self { preferred, is_disputed, ..Self::default() };
         }

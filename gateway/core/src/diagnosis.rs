@@ -153,7 +153,7 @@ fn observe_progress(metrics: &Metrics) -> Arc<Mutex<Vec<Progress>>> {
                 for progress in all.lock().iter() {
                     let Some(value) = figure(progress) else { continue };
                     let Progress { work, node, target, unit, .. } = progress;
-                    let shard = progress.shard.map(|shard| shard.to_string()).unwrap_or_default();
+                    let shard = progress.shard.map_or_default(|shard| shard.to_string());
                     let [node, target] = [node, target].map(|name| name.as_deref().unwrap_or_default());
                     let labels = [
                         ("work", work.as_str()),

@@ -21,6 +21,7 @@ use crate::{ADD, ADMIN, ALICE, PUBLIC};
 pub(crate) fn connector(authority: &Authority, protocol: &[u8]) -> TlsConnector {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from(authority.certificate.clone())).unwrap();
+    #[expect(deprecated, reason = "ring is the only provider; see deny.toml")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
     let mut config = config.with_root_certificates(roots).with_no_client_auth();

@@ -40,6 +40,7 @@ async fn collector(seams: &Seams, files: Option<&Files>) -> (String, mpsc::Unbou
     let mut listener = seams.network.listen("127.0.0.1:0").await.unwrap();
     let address = listener.local_address().unwrap();
     let acceptor = files.map(|files| {
+        #[expect(deprecated, reason = "ring is the only provider; see deny.toml")]
         let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
         let config = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
         let chain = vec![CertificateDer::from_pem_file(files.path("crt")).unwrap()];

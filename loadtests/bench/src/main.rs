@@ -60,7 +60,7 @@ struct Options {
     /// With --cost: write instructions and allocations to this file, as a budget for later runs.
     #[arg(long, requires = "cost", value_name = "FILE")]
     write_budget: Option<PathBuf>,
-    /// Compare rates, memory and failures with Apache Pekko on PostgreSQL. Needs a JDK of version 17 or later, and Maven.
+    /// Compare rates, memory and failures with Apache Pekko on PostgreSQL. Needs a JDK of version 25 or later, and Maven.
     #[arg(long, conflicts_with_all = ["nodes", "hand_offs", "cases", "profile"])]
     race: bool,
     /// With --race: seconds of load on Pekko before its rates count, so that the JVMs have compiled their code.

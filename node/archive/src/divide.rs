@@ -222,7 +222,7 @@ fn has_outcomes_in_memory(from: &Store, shard: ShardId) -> Result<bool, Failed> 
 fn extensions_of(from: &Store, shard: ShardId) -> Result<Extensions, Failed> {
     let rows = from.agenda(shard, RowSort::Extensions.prefix(), &[], 1)?;
     let stored = rows.first().filter(|(key, _)| RowSort::of(key) == RowSort::Extensions);
-    Ok(stored.map(|(_, row)| Extensions::read(row)).unwrap_or_default())
+    Ok(stored.map_or_default(|(_, row)| Extensions::read(row)))
 }
 
 /// The shards where an outcome may belong; none if it cannot be told.

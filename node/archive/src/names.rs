@@ -62,7 +62,7 @@ impl Base {
     pub(super) fn part(&self, number: usize, is_last: bool) -> String {
         let Self { shard, incarnation, index, time_micros, taken_micros, half } = self;
         let last = if is_last { LAST } else { "" };
-        let half = half.map(|half| format!("-{:04x}-{:04x}", half.founded(), half.count())).unwrap_or_default();
+        let half = half.map_or_default(|half| format!("-{:04x}-{:04x}", half.founded(), half.count()));
         let base = format!("{taken_micros:016x}-{time_micros:016x}-{incarnation:08x}-{index:016x}{half}");
         format!("{}/{base}/{number:06}{last}", bases_of(*shard))
     }

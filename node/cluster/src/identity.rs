@@ -335,7 +335,7 @@ impl Identity {
 
     /// The members at their founding addresses. Empty if this node came later.
     pub(super) fn founders(&self) -> &[Member] {
-        self.record().map(|record| record.members.as_slice()).unwrap_or_default()
+        self.record().map_or_default(|record| record.members.as_slice())
     }
 
     /// The members, at the addresses at which this node last knew them.

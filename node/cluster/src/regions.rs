@@ -63,7 +63,7 @@ impl KnownRegions {
     /// The report of `node`, whose newest plan is `plan`.
     pub fn report(&self, node: NodeId, plan: Option<&Plan>) -> RegionReport {
         let sites = self.0.lock().sites.clone();
-        let members = plan.filter(|_| !sites.is_empty()).map(Plan::members).unwrap_or_default();
+        let members = plan.filter(|_| !sites.is_empty()).map_or_default(Plan::members);
         RegionReport {
             node,
             plan_epoch: plan.map_or(0, |plan| plan.epoch),

@@ -36,17 +36,17 @@ impl TryFrom<SystemTime> for Timestamp {
 }
 
 #[cfg(any(test, feature = "jiff"))]
-impl From<Timestamp> for jiff1::Timestamp {
+impl From<Timestamp> for jiff::Timestamp {
     fn from(time: Timestamp) -> Self {
         Self::from_microsecond(time.as_micros().cast_signed()).expect("a Timestamp ends where those of jiff do")
     }
 }
 
 #[cfg(any(test, feature = "jiff"))]
-impl TryFrom<jiff1::Timestamp> for Timestamp {
+impl TryFrom<jiff::Timestamp> for Timestamp {
     type Error = timestamp::Error;
 
-    fn try_from(time: jiff1::Timestamp) -> Result<Self, Self::Error> {
+    fn try_from(time: jiff::Timestamp) -> Result<Self, Self::Error> {
         Self::try_from_micros(time.as_microsecond())
     }
 }
@@ -94,9 +94,9 @@ mod tests {
     fn times_survive_each_library() {
         for time in [0, 1_767_225_600_000_001, u64::MAX].map(Timestamp::from_micros) {
             assert_eq!(SystemTime::from(time).try_into(), Ok(time));
-            assert_eq!(jiff1::Timestamp::from(time).try_into(), Ok(time));
+            assert_eq!(jiff::Timestamp::from(time).try_into(), Ok(time));
             assert_eq!(chrono::DateTime::<chrono::Utc>::from(time).try_into(), Ok(time));
-            assert_eq!(format!("{:.6}", jiff1::Timestamp::from(time)), time.to_string());
+            assert_eq!(format!("{:.6}", jiff::Timestamp::from(time)), time.to_string());
             assert_eq!(Value::from(time), json!(time));
         }
     }
@@ -104,7 +104,7 @@ mod tests {
     #[test]
     fn times_outside_the_range_are_refused() {
         assert!(Timestamp::try_from(SystemTime::UNIX_EPOCH - Duration::from_secs(1)).is_err());
-        assert!(Timestamp::try_from(jiff1::Timestamp::MIN).is_err());
+        assert!(Timestamp::try_from(jiff::Timestamp::MIN).is_err());
         assert!(Timestamp::try_from(chrono::DateTime::<chrono::Utc>::MAX_UTC).is_err());
     }
 

@@ -95,7 +95,7 @@ impl Cron {
     }
 
     fn first_after(&self, time: jiff::Timestamp) -> Option<jiff::Timestamp> {
-        let start = Local(time.to_zoned(self.zone.clone().unwrap_or(TimeZone::UTC)));
+        let start = Local(time.to_zoned_datetime(self.zone.clone().unwrap_or(TimeZone::UTC)));
         self.fields.find_next_occurrence(&start, false).ok().map(|Local(next)| next.timestamp())
     }
 }
@@ -143,7 +143,7 @@ impl<'de> serde::Deserialize<'de> for Cron {
 
 /// Adapts the `jiff` that Berth uses. The adapter that comes with `croner` needs another major version.
 #[derive(Clone)]
-struct Local(jiff::Zoned);
+struct Local(jiff::ZonedDateTime);
 
 impl CronDateTime for Local {
     fn to_civil(&self) -> CivilDateTime {
@@ -170,7 +170,7 @@ impl CronDateTime for Local {
         let zone = self.0.time_zone();
         let with = |offset: Offset| {
             let instant = offset.to_timestamp(time).map_err(|_| CronError::InvalidDate)?;
-            Ok::<_, CronError>(Self(instant.to_zoned(zone.clone())))
+            Ok::<_, CronError>(Self(instant.to_zoned_datetime(zone.clone())))
         };
         Ok(match zone.to_ambiguous_timestamp(time).offset() {
             AmbiguousOffset::Unambiguous { offset } => Resolution::Single(with(offset)?),

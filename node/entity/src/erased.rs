@@ -266,7 +266,7 @@ pub enum Verdict {
 #[derive(Clone, Debug)]
 pub struct Accepted {
     /// The last one is a tombstone if the decision deletes its entity. An erasure is the only one.
-    pub events: SmallVec<[EventBody; 1]>,
+    pub events: SmallVec<EventBody, 1>,
     /// JSON.
     pub reply: Bytes,
     /// The state after the events.

@@ -38,7 +38,7 @@ struct ArrayPaths {
 #[derive(Debug)]
 pub struct Fields {
     bytes: Vec<u8>,
-    slots: SmallVec<[Range<usize>; 8]>,
+    slots: SmallVec<Range<usize>, 8>,
     /// The values of array fields, each with its slot.
     elements: Vec<(usize, Range<usize>)>,
 }
@@ -56,7 +56,7 @@ impl Paths {
             }
             [Step::Elements, rest @ ..] => {
                 let array = self.array.get_or_insert_default();
-                array.slots.extend(Some(slot).filter(|_| !rest.contains(&Step::Elements)));
+                array.slots.extend((!rest.contains(&Step::Elements)).then_some(slot));
                 array.element.add(rest, slot);
             }
         }
@@ -81,7 +81,7 @@ impl Fields {
     pub(super) fn new(slots: usize) -> Self {
         let mut bytes = Vec::with_capacity(16 * slots);
         Scalar::Null.encode(&mut bytes);
-        Self { slots: SmallVec::from_elem(NULL, slots), bytes, elements: Vec::new() }
+        Self { slots: std::iter::repeat_n(NULL, slots).collect(), bytes, elements: Vec::new() }
     }
 
     pub(super) fn set(&mut self, slot: usize, scalar: &Scalar<'_>) {

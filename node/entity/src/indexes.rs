@@ -124,7 +124,7 @@ impl Indexes {
         let (array, lists) = find_arrays(&layout)?;
         let slots: Vec<_> = layout.fields().iter().map(|field| self.slot(field)).collect();
         // A new default changes the rows of entities without an event, so it makes another index.
-        let defaults = self.kind.script().map(|script| script.defaults_in(&definition)).unwrap_or_default();
+        let defaults = self.kind.script().map_or_default(|script| script.defaults_in(&definition));
         let source = [self.kind.name(), &defaults].concat();
         let (has_array, state_version) = (array.is_some() || !lists.is_empty(), self.kind.state_version());
         let has_other_types = |field: &TypedField| self.kind.script().is_some_and(|it| it.has_other_types(field));
@@ -305,7 +305,7 @@ impl Declared {
         self.array.is_some() || !self.lists.is_empty()
     }
 
-    fn values<'a>(&self, fields: &'a Fields) -> SmallVec<[&'a [u8]; FIELDS_MAX]> {
+    fn values<'a>(&self, fields: &'a Fields) -> SmallVec<&'a [u8], FIELDS_MAX> {
         self.slots.iter().map(|slot| fields.get(*slot)).collect()
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde_json::Value;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use berth_types::event::{EventBody, REPLY_BYTES_MAX, SUMMARY};
 use berth_types::running;
@@ -283,7 +283,7 @@ fn accept<E: Entity>(state: &State, decision: &Decision<E::Event, E::Reply>) -> 
     let count = decision.events.len() + usize::from(decision.deletes);
     let messages = check_messages(E::KIND, decision.messages(), count > 0 || decision.erases)?;
     if decision.erases {
-        let (events, state) = (smallvec![EventBody::erasure()], State::new(E::State::default()));
+        let (events, state) = (SmallVec::from([EventBody::erasure()]), State::new(E::State::default()));
         return Ok(Accepted { events, reply, state, calls: Vec::new(), messages });
     }
     if count == 0 {

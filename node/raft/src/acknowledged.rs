@@ -99,7 +99,7 @@ impl Acknowledged {
             _ => None,
         };
         let majority = |voters: &BTreeSet<u64>| {
-            let mut times: SmallVec<[Option<BootInstant>; 5]> = voters.iter().map(of_voter).collect();
+            let mut times: SmallVec<Option<BootInstant>, 5> = voters.iter().map(of_voter).collect();
             times.sort_unstable();
             // No answer sorts first, so a majority is at or above the one in the middle, the lower of two.
             *times.get((times.len().checked_sub(1)?) / 2)?

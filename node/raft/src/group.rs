@@ -225,7 +225,7 @@ impl<R: Runtime> RaftGroup<R> {
         }
 
         let purged = Some(self.purged()).filter(|purged| *purged > 0);
-        let followers = observed.map(|observed| observed.followers).unwrap_or_default();
+        let followers = observed.map_or_default(|observed| observed.followers);
         let connected = followers.iter().filter(|(node, _)| self.peers.is_connected(**node));
         let (members, has_room) = (connected.map(|(_, follower)| follower), !self.journal.is_mostly_full());
         self.needed.needless(members, purged, has_room, now).min(for_returns)

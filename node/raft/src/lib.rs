@@ -62,6 +62,7 @@ use serde::{Deserialize, Serialize};
 use berth_node_shard::state::machine::Applied;
 use berth_node_storage::record::Batch;
 use berth_shared::ids::{LogId, NodeId, ReplicaId, ShardId};
+use berth_shared::protocol::peer::EncodeError;
 use berth_shared::round_trip::{ELECTION_TIMEOUT, TimeLimit};
 
 pub use founder::Founder;
@@ -176,10 +177,10 @@ const MEMBERS_WITH_NODES: u8 = 3;
 
 /// Encodes members for the disk and for other nodes: a byte, then postcard of the voter sets (two while membership changes)
 /// and of every member's id, node and address.
-fn encode_membership(membership: &Membership) -> Result<Bytes, postcard::Error> {
+fn encode_membership(membership: &Membership) -> Result<Bytes, EncodeError> {
     let members: Vec<(u64, &Member)> = membership.nodes().map(|(id, member)| (*id, member)).collect();
     let stored = (MEMBERS_WITH_NODES, membership.get_joint_config(), members);
-    postcard::to_stdvec(&stored).map(Bytes::from)
+    postcard::to_vec(&stored).map(Bytes::from)
 }
 
 /// Encoded members of a group with a single voter.

@@ -365,7 +365,7 @@ pub(super) mod tests {
     use berth_shared::key::EntityKey;
     use berth_shared::protocol::peer;
     use proptest::prelude::*;
-    use smallvec::smallvec;
+    use smallvec::SmallVec;
 
     use super::*;
     use crate::{Member, Membership, SimulatedRuntime};
@@ -386,10 +386,10 @@ pub(super) mod tests {
             agenda: None,
             time_micros: 4,
             outcome: Outcome { status: Status::Accepted, reply: Bytes::from_static(b"1"), reason: Bytes::new() },
-            events: smallvec![EventBody {
+            events: SmallVec::from([EventBody {
                 event_type: Bytes::from_static(b"added"),
                 data: Bytes::from_static(br#"{"by":1}"#),
-            }],
+            }]),
             is_joined: false,
         };
         Batch::new(5, vec![record; records])

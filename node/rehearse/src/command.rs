@@ -99,7 +99,7 @@ fn run_and_print(arguments: &Arguments, release: &Release, seams: &Seams) -> Res
 fn hide_messages_of_panics() {
     let seen = Mutex::new(BTreeSet::new());
     std::panic::set_hook(Box::new(move |panic| {
-        let place = panic.location().map(ToString::to_string).unwrap_or_default();
+        let place = panic.location().map_or_default(ToString::to_string);
         if seen.lock().insert(place.clone()) {
             eprintln!("rehearse: a panic at {place}; --show-values shows its message");
         }

@@ -83,7 +83,7 @@ impl Fault {
 
     /// `description` is that of the kind.
     pub(crate) fn finding(&self, description: &Value) -> Finding {
-        let event_type = self.event.as_ref().map(|(name, _)| String::from_utf8_lossy(name)).unwrap_or_default();
+        let event_type = self.event.as_ref().map_or_default(|(name, _)| String::from_utf8_lossy(name));
         let is_summary = self.event.as_ref().is_some_and(|(name, _)| *name == SUMMARY);
         let text = match &self.error {
             erased::Error::Script { .. } if !event_type.is_empty() => format!(

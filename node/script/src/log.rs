@@ -112,7 +112,7 @@ impl Log {
 
 /// The input of a decision begins with its body, its command, its time and its id.
 pub(crate) fn command_and_id(invocation: &Invocation<'_>) -> Option<(String, String)> {
-    let input = Some(invocation.input).filter(|_| invocation.function == Function::Decide)?;
+    let input = (invocation.function == Function::Decide).then_some(invocation.input)?;
     let input: Vec<&RawValue> = serde_json::from_str(input).ok()?;
     let text = |place: usize| serde_json::from_str::<String>(input.get(place)?.get()).ok();
     text(1).zip(text(3))

@@ -216,13 +216,13 @@ impl Handle {
     /// The node's long work.
     #[doc(hidden)]
     pub fn progress(&self) -> Vec<Progress> {
-        self.current.get().map(|context| context.reporter.progress.all()).unwrap_or_default()
+        self.current.get().map_or_default(|context| context.reporter.progress.all())
     }
 
     /// True if a replica of this node belongs to a copy that was not released.
     #[doc(hidden)]
     pub fn is_held_copy(&self) -> bool {
-        let hosted = self.current.get().map(|context| context.links.shard_table.all()).unwrap_or_default();
+        let hosted = self.current.get().map_or_default(|context| context.links.shard_table.all());
         hosted.iter().any(|hosted| hosted.shard.machine().agenda.calls.is_held_as_copy())
     }
 
@@ -254,17 +254,17 @@ impl Handle {
 
     /// What is wrong with the node's disk or files, in sentences for operators.
     pub fn disk_faults(&self) -> Vec<String> {
-        self.current.get().map(|context| context.standing.faults.sentences()).unwrap_or_default()
+        self.current.get().map_or_default(|context| context.standing.faults.sentences())
     }
 
     /// Shards owned by this node.
     pub fn owned(&self) -> Vec<ShardId> {
-        self.current.get().map(|context| context.standing.owners.owned()).unwrap_or_default()
+        self.current.get().map_or_default(|context| context.standing.owners.owned())
     }
 
     /// The parts of this node's open replicas, without the system shard.
     pub fn parts(&self) -> Vec<Part> {
-        let hosted = self.current.get().map(|context| context.links.shard_table.all()).unwrap_or_default();
+        let hosted = self.current.get().map_or_default(|context| context.links.shard_table.all());
         hosted.iter().map(|hosted| hosted.shard.part()).collect()
     }
 
@@ -278,7 +278,7 @@ impl Handle {
     /// The requests and the applied records that this node's open replicas have counted.
     #[doc(hidden)]
     pub fn work(&self) -> (u64, u64) {
-        let hosted = self.current.get().map(|context| context.links.shard_table.all()).unwrap_or_default();
+        let hosted = self.current.get().map_or_default(|context| context.links.shard_table.all());
         let work = || hosted.iter().map(|hosted| &hosted.shard.work);
         (work().map(Work::requests).sum(), work().map(Work::records).sum())
     }

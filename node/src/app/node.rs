@@ -94,7 +94,7 @@ impl Node {
         peers: &Peers,
         state: NodeState,
     ) -> Arc<dyn Gossip> {
-        let founders = identity.record().map(|record| record.members.as_slice()).unwrap_or_default();
+        let founders = identity.record().map_or_default(|record| record.members.as_slice());
         let mut seeds = self.config.bootstrap().seeds;
         if founders.iter().any(|founder| founder.node == identity.node && founder.address == identity.address) {
             seeds.extend(founders.iter().map(|founder| founder.address.clone()));

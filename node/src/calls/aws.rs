@@ -41,8 +41,7 @@ impl Signer {
     pub(super) fn sign(&self, mut request: Request<Bytes>) -> Option<Request<Bytes>> {
         if self.service == "s3" {
             let path = utf8_percent_encode(request.uri().path(), ESCAPED_IN_PATH);
-            let target =
-                format!("{path}{}", request.uri().query().map(|query| format!("?{query}")).unwrap_or_default());
+            let target = format!("{path}{}", request.uri().query().map_or_default(|query| format!("?{query}")));
             let mut parts = request.uri().clone().into_parts();
             parts.path_and_query = Some(target.parse().ok()?);
             *request.uri_mut() = parts.try_into().ok()?;

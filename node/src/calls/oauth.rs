@@ -170,7 +170,7 @@ impl Granted {
         let json: Value = serde_json::from_slice(body).unwrap_or_default();
         if !(200..300).contains(&status) {
             let code = ERRORS.into_iter().find(|code| json["error"] == *code);
-            return Err(format!("status {status}{}", code.map(|code| format!(", {code}")).unwrap_or_default()));
+            return Err(format!("status {status}{}", code.map_or_default(|code| format!(", {code}"))));
         }
         let is_token = |text: &&str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
         let text = json["access_token"].as_str().filter(is_token).ok_or("the response has no access_token")?;

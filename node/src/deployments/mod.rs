@@ -127,7 +127,7 @@ impl Deployments {
         let shards =
             owned.iter().map(|hosted| (hosted.shard.part(), hosted.shard.deployment_id(), self.shard_view(hosted)));
         let (owned, kinds) = (shards.collect(), self.program.newest());
-        let incidents = self.program.host().map(|host| host.incidents()).unwrap_or_default();
+        let incidents = self.program.host().map_or_default(|host| host.incidents());
         let address = self.config.address();
         Report {
             // No gateway needs to know more for a deployment.

@@ -17,7 +17,7 @@ impl Deployments {
         let host = self.program.host();
         ScriptsView {
             time_micros: self.seams.clock.wall_micros(),
-            commands: host.map(|host| host.totals()).unwrap_or_default().into_iter().map(command).collect(),
+            commands: host.map_or_default(|host| host.totals()).into_iter().map(command).collect(),
             lines: Vec::new(),
         }
     }

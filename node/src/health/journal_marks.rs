@@ -33,7 +33,7 @@ impl Marks {
     /// An unreadable file counts as empty. Blocks.
     pub(crate) fn read(disk: &Weak<dyn Disk>) -> Self {
         let bytes = disk.upgrade().and_then(|disk| disk.read_small(FILE).ok().flatten());
-        bytes.map(|bytes| Self::decode(&bytes)).unwrap_or_default()
+        bytes.map_or_default(|bytes| Self::decode(&bytes))
     }
 
     /// Blocks.

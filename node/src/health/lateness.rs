@@ -55,7 +55,7 @@ pub(crate) fn findings(table: &ShardTable, now_micros: u64) -> Vec<Finding> {
             None => format!("a postponed message to {entity} has been due for {seconds} s"),
         };
         let sender = owned(table).find_map(|hosted| hosted.shard.machine().agenda.backlogs.main_sender(&entity));
-        let cause = sender.map(|sender| format!(", whose main sender is {sender}")).unwrap_or_default();
+        let cause = sender.map_or_default(|sender| format!(", whose main sender is {sender}"));
         findings.push(code.finding(format!("{text}{cause}: see /v1/agenda on its admin port")));
     }
     if let Some((seconds, entity)) = older_than(Work::Timer, MENTIONED_SECONDS_MIN) {

@@ -92,7 +92,7 @@ impl Shortage {
             let table = &links.shard_table;
             table.any(shard).or_else(|| table.covering(shard)).is_some_and(|hosted| votes(&hosted))
         };
-        let mut planned = links.plans.newest().map(|plan| plan.hosted_by(links.node)).unwrap_or_default();
+        let mut planned = links.plans.newest().map_or_default(|plan| plan.hosted_by(links.node));
         planned.retain(|shard| *shard != SYSTEM_SHARD);
         Finding {
             is_lacking: !planned.into_iter().all(is_here),

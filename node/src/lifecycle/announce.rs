@@ -141,7 +141,7 @@ pub(crate) fn facts(
         full: standing.shortage.lock().full.clone(),
         agenda_is_full: messages::is_full(&standing.links.shard_table, &config.shard),
         feeders: lateness::feeders(&standing.links.shard_table).to_string(),
-        calls: readings.endpoints.as_ref().map(|endpoints| endpoints.demands()).unwrap_or_default(),
+        calls: readings.endpoints.as_ref().map_or_default(|endpoints| endpoints.demands()),
         is_stopping: standing.stops.load(Ordering::Relaxed) && state != NodeState::Leaving,
         gives_up_votes: *standing.votes.lock() == Votes::GivenUp,
         is_building: backfill::building(&standing.links.shard_table) > 0,

@@ -20,7 +20,7 @@ pub(crate) async fn follow(standing: Arc<Standing>, seams: Seams) {
     let mut plan = standing.links.plans.watch();
     loop {
         let newest = plan.borrow_and_update().clone();
-        standing.groups.set_given_away(newest.map(|plan| given_away(&standing, &plan)).unwrap_or_default());
+        standing.groups.set_given_away(newest.map_or_default(|plan| given_away(&standing, &plan)));
         if matches!(seams.spawner.timeout(LOOK_INTERVAL, plan.changed()).await, Some(Err(_))) {
             return;
         }

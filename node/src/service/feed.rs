@@ -159,7 +159,7 @@ impl<'a> Texts<'a> {
         let progress = match &part.status {
             Status::Building { kind, entities_done } => format!(
                 "the owner of some shard is still adding earlier events of the kind {kind} to its feed{}; try again later",
-                entities_done.map(|done| format!(", and has done {done} entities")).unwrap_or_default()
+                entities_done.map_or_default(|done| format!(", and has done {done} entities"))
             ),
             _ => String::new(),
         };

@@ -191,8 +191,12 @@ impl InitRecord {
 }
 
 /// Encodes a [`NodeRequest::Raft`] together with its message, so that entries are copied only once.
-pub fn encode_raft<T: Serialize>(to: ReplicaId, shard: ShardId, message: &T) -> Result<Bytes, postcard::Error> {
-    let message_bytes = postcard::experimental::serialized_size(message)?;
+pub fn encode_raft<T: Serialize>(
+    to: ReplicaId,
+    shard: ShardId,
+    message: &T,
+) -> Result<Bytes, berth_shared::protocol::peer::EncodeError> {
+    let message_bytes = postcard::serialized_size(message)?;
     // The variant's number, its fields, and the length prefix of the message.
     let head = (0_u32, to, shard, message_bytes as u64);
     berth_shared::protocol::peer::encode_with_capacity(&(head, message), 32 + message_bytes)
@@ -214,7 +218,7 @@ mod tests {
     #[test]
     fn a_message_encoded_in_place_is_the_same_as_one_encoded_before() {
         for message in [vec![], vec!["a"], vec!["some text"; 1000]] {
-            let bytes = postcard::to_stdvec(&message).unwrap();
+            let bytes = postcard::to_vec(&message).unwrap();
             let (to, shard) = (ReplicaId(u64::MAX - 3), ShardId(40_000));
             let whole = peer::encode(&NodeRequest::Raft { to, shard, message: &bytes }).unwrap();
             assert_eq!(encode_raft(to, shard, &message).unwrap(), whole);

@@ -154,7 +154,7 @@ impl Item {
         let headers: HeaderMap = headers
             .filter_map(|(name, value)| Some((name.parse::<HeaderName>().ok()?, value.parse::<HeaderValue>().ok()?)))
             .collect();
-        let body = self.body.map(|json| Bytes::copy_from_slice(json.get().as_bytes())).unwrap_or_default();
+        let body = self.body.map_or_default(|json| Bytes::copy_from_slice(json.get().as_bytes()));
         Ok(call::finish(status, headers, body))
     }
 }

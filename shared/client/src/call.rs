@@ -210,7 +210,7 @@ impl Call {
             consistency => consistency,
         };
         let mut target = format!("{address}{}", self.path);
-        let consistency = consistency.parameter().map(|value| format!("consistency={value}")).unwrap_or_default();
+        let consistency = consistency.parameter().map_or_default(|value| format!("consistency={value}"));
         let (body, consistency) = match self.batched.is_empty() {
             true => (self.body.clone(), consistency),
             false => (batch_of(&self.batched, &consistency), String::new()),

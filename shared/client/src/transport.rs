@@ -121,6 +121,7 @@ pub(crate) fn with_tls(roots: &[u8]) -> Result<Box<dyn Transport>, String> {
     use rustls::pki_types::CertificateDer;
     use rustls::pki_types::pem::PemObject;
 
+    #[expect(deprecated, reason = "ring is the only provider; see deny.toml")]
     let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
     let tls = rustls::ClientConfig::builder_with_provider(provider);
     let tls = tls.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;

@@ -142,6 +142,7 @@ async fn https_gateways_are_trusted_by_their_certificates_alone() {
 
     let own = certificate();
     let key = PrivateKeyDer::try_from(own.signing_key.serialize_der()).unwrap();
+    #[expect(deprecated, reason = "ring is the only provider; see deny.toml")]
     let config = ServerConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
     let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let config = config.with_single_cert(vec![own.cert.der().clone()], key).unwrap();

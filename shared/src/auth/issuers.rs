@@ -169,6 +169,6 @@ impl Issuer {
 }
 
 async fn watch_key_set(file: &Path, seams: &Seams) -> Result<Watched<KeySet>, watched::Error> {
-    let parse = |contents: &[Vec<u8>]| KeySet::parse(contents.first().map(Vec::as_slice).unwrap_or_default());
+    let parse = |contents: &[Vec<u8>]| KeySet::parse(contents.first().map_or_default(Vec::as_slice));
     Watched::start(vec![file.to_owned()], seams, parse).await
 }

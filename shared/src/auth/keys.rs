@@ -154,7 +154,7 @@ fn parse_file(contents: &[u8]) -> Result<Vec<ApiKey>, String> {
     let text = crate::process::text::decode(contents).map_err(|error| error.to_string())?;
     let file = Figment::from(Toml::string(&text)).extract();
     // The error must not quote the file, because a key may stand where its hash belongs.
-    let file: File = file.map_err(|error: figment::Error| match error.kind {
+    let file: File = file.map_err(|error: figment::Error| match &error.kind {
         Kind::InvalidType(_, allowed) | Kind::InvalidValue(_, allowed) => {
             format!("{} must be {allowed}; the value is not shown", error.path.join("."))
         }

@@ -297,12 +297,12 @@ impl Guard {
 
     /// The issuers whose tokens cannot be checked at all.
     pub fn missing_keys(&self) -> Vec<MissingKeys> {
-        self.policy.issuers().map(Issuers::missing_keys).unwrap_or_default()
+        self.policy.issuers().map_or_default(Issuers::missing_keys)
     }
 
     /// Describes each issuer whose tokens are all refused, because its `audience` or `issuer` is probably wrong, or has changed.
     pub fn mismatches(&self) -> Vec<String> {
-        self.policy.issuers().map(Issuers::mismatches).unwrap_or_default()
+        self.policy.issuers().map_or_default(Issuers::mismatches)
     }
 
     /// The cluster's verdict on each issuer.

@@ -43,8 +43,8 @@ impl Standing {
         let table = name.as_ref().map_or_else(|| "auth.jwt".to_owned(), |name| format!("auth.jwt.issuers.{name}"));
         Some(format!(
             "tokens of {issuer} are refused, because the cluster's users come from {stored}, and whoever has the same subject would \
-             get their entities. If they are the same people, set {table}.replaces to {stored:?}. Otherwise give the new issuer a \
-             new name in auth.jwt.issuers"
+             get their entities. If they are the same people, set {table}.replaces to {stored:?}. Otherwise move this issuer's \
+             settings to a new table auth.jwt.issuers.NAME, which gives its users names of their own"
         ))
     }
 

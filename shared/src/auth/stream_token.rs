@@ -39,7 +39,7 @@ impl StreamTokens {
         now_seconds: u64,
     ) -> Option<String> {
         let expires = now_seconds + LIFE.as_secs();
-        let binding = version.map(|version| format!("{version}\0")).unwrap_or_default();
+        let binding = version.map_or_default(|version| format!("{version}\0"));
         let name = format!("{binding}{}{}", if caller.is_end_user { END_USER } else { "" }, caller.name);
         let mac = mac(self.keys.first()?, expires, entity, &name);
         let token = [&expires.to_le_bytes()[..], mac.as_bytes(), name.as_bytes()].concat();

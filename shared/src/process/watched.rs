@@ -44,7 +44,7 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let since =
             i64::try_from(self.since_micros).ok().and_then(|micros| jiff::Timestamp::from_microsecond(micros).ok());
-        let since = since.map(|since| since.round(jiff::Unit::Second).unwrap_or(since).to_string()).unwrap_or_default();
+        let since = since.map_or_default(|since| since.round(jiff::Unit::Second).unwrap_or(since).to_string());
         write!(f, "since {since} {}: {}", self.what, self.why)
     }
 }

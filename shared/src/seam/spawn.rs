@@ -94,7 +94,7 @@ impl Spawner {
     {
         match self {
             Self::Inline => {
-                let pauses = simulation::current().map(|world| world.blocking_pauses()).unwrap_or_default();
+                let pauses = simulation::current().map_or_default(|world| world.blocking_pauses());
                 self.pause(pauses.before).await;
                 let value = work();
                 self.pause(pauses.after).await;

@@ -57,7 +57,7 @@ fn copy_for_report(event: &Event<'_>) -> fmt::Result {
 
 fn write_named(writer: &mut Writer<'_>, line: &str, event: &Event<'_>, entity: &EntityKey) -> fmt::Result {
     let occasion = kind_log::occasion().unwrap_or_default();
-    let trace_id = occasion.trace_id.map(|id| format!("{id:032x}")).unwrap_or_default();
+    let trace_id = occasion.trace_id.map_or_default(|id| format!("{id:032x}"));
     let fields = [
         ("entity.kind", entity.kind()),
         ("entity.id", entity.id()),

@@ -365,7 +365,7 @@ impl Gathered {
         let names = replicas.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
         let placed =
             format!("{hashed}; the group of that shard has the replicas {names}, by the plan of epoch {epoch}");
-        let shifted = shift.map(|shift| format!("; {}", shift.describe(|node| node.to_string()))).unwrap_or_default();
+        let shifted = shift.map_or_default(|shift| format!("; {}", shift.describe(|node| node.to_string())));
         match (owner, term) {
             (Some(owner), Some(term)) => format!("{placed}, and {owner} owns it since term {term}{shifted}"),
             _ => format!("{placed}, and none of those that answered owns it just now{shifted}"),
@@ -487,10 +487,10 @@ fn group(replicas: &Replicas<'_>, planned: Option<&Placement>) -> GroupView {
     let furthest = replicas.values().map(|replica| replica.applied).max();
     GroupView {
         owner: owner.map(|(node, _)| *node),
-        replicas: newest.map(|replica| replica.voters.clone()).unwrap_or_default(),
+        replicas: newest.map_or_default(|replica| replica.voters.clone()),
         term: replicas.values().map(|replica| replica.term).max(),
         applied_index: owner.map(|(_, replica)| replica.applied).or(furthest),
-        learners: newest.map(|replica| replica.learners.clone()).unwrap_or_default(),
+        learners: newest.map_or_default(|replica| replica.learners.clone()),
         joint: newest.is_some_and(|replica| replica.is_joint),
         planned: planned.map(|wish| PlannedView { owner: wish.owner, replicas: wish.replicas.clone() }),
         moving: owner.and_then(|(_, replica)| replica.movement.as_ref()).map(MoveView::from),

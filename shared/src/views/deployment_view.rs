@@ -229,7 +229,7 @@ impl DeploymentView {
     /// Merges the reports of nodes, each with its peer address, in a cluster that has these parts.
     pub fn of(reports: &[(String, Report)], parts: &[Part]) -> Self {
         let newest = reports.iter().map(|(_, report)| report).max_by_key(|report| report.id);
-        let id = newest.map(|report| report.id).unwrap_or_default();
+        let id = newest.map_or_default(|report| report.id);
         let owned = || reports.iter().flat_map(|(_, report)| &report.owned);
         let current: Vec<Part> = owned().filter(|(_, has, _)| *has == id).map(|(part, ..)| *part).collect();
         let mut waits_for: Vec<String> = parts

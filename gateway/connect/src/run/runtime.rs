@@ -324,6 +324,6 @@ pub(crate) fn is_due(logged: &Mutex<Option<Instant>>) -> bool {
 fn letter_time() -> String {
     let now = Timestamp::now();
     let next = |last: i64| (last + 1).max(now.as_microsecond());
-    let last = LETTER_TIME.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
+    let last = LETTER_TIME.try_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
     format!("{:.6}", Timestamp::from_microsecond(next(last.unwrap_or_default())).unwrap_or(now))
 }

@@ -135,7 +135,7 @@ impl RunQueue {
         }
 
         let advance = |next| (now.0 >= next).then_some((now + TICK).0);
-        let is_due = self.0.next_look.fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance).is_ok();
+        let is_due = self.0.next_look.try_update(Ordering::Relaxed, Ordering::Relaxed, advance).is_ok();
         is_due && self.0.state.lock().has_stayed_busy(seams.spawner.busy_period())
     }
 

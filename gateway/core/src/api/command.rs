@@ -166,7 +166,7 @@ impl<N: Nodes> Api<N> {
         // A wait has a permit of its own, and must not keep other commands from the entity.
         drop((permit, entity_permit, body));
         let is_created = creation.is_some() && executed.version > 0;
-        let warnings = wait.as_ref().map(|wait| wait.warnings.clone()).unwrap_or_default();
+        let warnings = wait.as_ref().map_or_default(|wait| wait.warnings.clone());
         let is_met = match wait {
             Some(wait) => Box::pin(operations.waits.after_command(*wait, &mut executed)).await,
             None => true,

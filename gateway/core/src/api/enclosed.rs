@@ -75,7 +75,7 @@ pub(super) fn malformed(what: &str, error: &serde_json::Error) -> Problem {
 
 /// The bytes of a response. Only event streams have bodies that are not complete.
 pub(super) fn bytes_of(body: Body) -> Bytes {
-    body.collect().now_or_never().and_then(Result::ok).map(Collected::to_bytes).unwrap_or_default()
+    body.collect().now_or_never().and_then(Result::ok).map_or_default(Collected::to_bytes)
 }
 
 /// Writes the members `status`, `headers` and, unless it is empty, `body`. All bodies below `/v1/` are JSON.

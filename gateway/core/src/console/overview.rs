@@ -93,7 +93,7 @@ impl Overview {
     async fn collect(&self) -> Bytes {
         let mut gathered = self.connections.gather_connected().await;
         let cluster = self.diagnosis.view(&mut gathered);
-        let shards = self.connections.shards().map(|founded| gathered.shards(founded).shards).unwrap_or_default();
+        let shards = self.connections.shards().map_or_default(|founded| gathered.shards(founded).shards);
         to_json(&View {
             cluster: &cluster,
             shards: shards.into_iter().map(|shard| JudgedShard::new(shard, &cluster)).collect(),

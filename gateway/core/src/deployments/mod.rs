@@ -230,7 +230,7 @@ impl Deployments {
         let nodes = Nodes::connected(self.nodes());
         let answers =
             join_all(nodes.iter().map(|node| self.ask(node, Ask::Survey { lists_stored }, SURVEY_TIME))).await;
-        let parts = self.nodes().table().map().map(ShardMap::parts).unwrap_or_default();
+        let parts = self.nodes().table().map().map_or_default(ShardMap::parts);
         let mut survey = Survey { reports: Vec::new(), silent: Vec::new(), parts };
         for (node, answer) in nodes.into_iter().zip(answers) {
             match answer {

@@ -155,7 +155,7 @@ fn message(page: Page) -> FeedPage {
         principal: event.principal,
         causation: event.causation,
         traceparent: event.traceparent,
-        history: event.history.map(|history| history.to_string()).unwrap_or_default(),
+        history: event.history.map_or_default(|history| history.to_string()),
     };
     let events = page.events.into_iter().map(event).collect();
     FeedPage {

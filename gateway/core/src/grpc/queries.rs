@@ -244,7 +244,7 @@ fn references(kind: &str, mut answer: Answer<FoundPage>) -> ReferencesPage {
         kind,
         id,
         version,
-        state: state.as_deref().map(service::json).unwrap_or_default(),
+        state: state.as_deref().map_or_default(service::json),
     };
     let included = answer.content.included.take().into_iter().flatten().map(entity).collect();
     ReferencesPage { page: Some(page(kind, answer)), included }

@@ -67,7 +67,7 @@ impl<N: Nodes> Service<N> {
         let asked = ExecuteRequest { omit_state: omits_state && wait.is_none(), ..asked };
         let mut executed = self.send_command(&key, asked, creation, call).await?;
         drop(permit);
-        let warnings = wait.as_ref().map(|wait| wait.warnings.clone()).unwrap_or_default();
+        let warnings = wait.as_ref().map_or_default(|wait| wait.warnings.clone());
         let is_met = match wait {
             Some(wait) => self.operations.waits.after_command(wait, &mut executed).await,
             None => true,

@@ -90,8 +90,7 @@ impl Exchange {
             }
             let summary = whole.state["description"].as_str().map(str::to_owned);
             let used = used.filter(|_| grants.may_use(Role::Write, Target::Kind(&name)));
-            let commands =
-                if may(Role::Write) { whole.commands } else { used.map(|used| used.commands).unwrap_or_default() };
+            let commands = if may(Role::Write) { whole.commands } else { used.map_or_default(|used| used.commands) };
             Some(Kind { name, summary, commands, indexes: None })
         };
         Ok(all.into_iter().filter(|(name, _)| self.served().has(name)).filter_map(kind).collect())

@@ -74,7 +74,7 @@ impl Exchange {
         };
 
         drop(call);
-        let warnings = wait.as_ref().map(|wait| wait.warnings.clone()).unwrap_or_default();
+        let warnings = wait.as_ref().map_or_default(|wait| wait.warnings.clone());
         let is_met = match wait {
             Some(wait) => left.run_until_cancelled(operations.waits.after_command(wait, &mut executed)).await,
             None => None,

@@ -147,7 +147,7 @@ fn families_guide(kinds: &[Kind]) -> String {
             id_form(name)
         )
     };
-    kinds.iter().find(|kind| parent_kind(&kind.name).is_some()).map(guide).unwrap_or_default()
+    kinds.iter().find(|kind| parent_kind(&kind.name).is_some()).map_or_default(guide)
 }
 
 fn readers(kinds: &[Kind], is_kind_implied: bool, principal: &Principal) -> Vec<Tool> {

@@ -101,9 +101,7 @@ impl<'a> Running<'a> {
             principal: self.principal.name.to_string(),
             outcome,
             reason: reason.map(str::to_owned),
-            trace_id: TraceContext::parse(self.traceparent)
-                .map(|trace| trace.parent.trace_id_text())
-                .unwrap_or_default(),
+            trace_id: TraceContext::parse(self.traceparent).map_or_default(|trace| trace.parent.trace_id_text()),
         }
     }
 }

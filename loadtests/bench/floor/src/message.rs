@@ -58,7 +58,7 @@ impl<'a> Message<'a> {
     pub(crate) fn append_to(&self, output: &mut Vec<u8>) -> Result<()> {
         let start = output.len();
         output.extend_from_slice(&[0; LENGTH_BYTES]);
-        postcard::to_io(self, &mut *output)?;
+        postcard::to_extend(self, output)?;
 
         let (length, message) = output[start..].split_at_mut(LENGTH_BYTES);
         length.copy_from_slice(&u32::try_from(message.len())?.to_le_bytes());

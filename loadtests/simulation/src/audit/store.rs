@@ -12,7 +12,7 @@ use berth_node::disk::SimulatedDisk;
 use berth_shared::ids::{LogId, ShardId};
 use bytes::Buf;
 use parking_lot::Mutex;
-use redb::{ReadableDatabase, ReadableTable, StorageBackend, TableDefinition, TableError};
+use redb::{BackendError, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition, TableError};
 
 pub(crate) const FILE: &str = "store.redb";
 const LAYOUT_WITH_PART: u8 = 3;
@@ -104,11 +104,11 @@ impl Synced {
 }
 
 impl StorageBackend for Synced {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(*self.len.lock())
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let offset = offset as usize;
         if self.writes.lock().iter().all(|(start, _)| *start != offset) {
             self.reads.lock().insert(offset, offset + out.len());
@@ -119,21 +119,21 @@ impl StorageBackend for Synced {
                 out[from - offset..to - offset].copy_from_slice(&bytes[from - start..to - start]);
             }
         };
-        self.disk.read_synced(FILE, |bytes| copy(0, bytes)).ok_or(io::ErrorKind::NotFound)?;
+        self.disk.read_synced(FILE, |bytes| copy(0, bytes)).ok_or(io::Error::from(io::ErrorKind::NotFound))?;
         self.writes.lock().iter().for_each(|(start, bytes)| copy(*start, bytes));
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         *self.len.lock() = len;
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.writes.lock().push((offset as usize, data.to_vec()));
         Ok(())
     }

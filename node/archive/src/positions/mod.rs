@@ -140,7 +140,7 @@ impl Taken {
 
 impl Place {
     fn set(&mut self, position: Option<Position>) {
-        self.manifest = position.as_ref().map(Manifest::begin).unwrap_or_default();
+        self.manifest = position.as_ref().map_or_default(Manifest::begin);
         self.position = position;
     }
 

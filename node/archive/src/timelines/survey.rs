@@ -73,7 +73,7 @@ impl Survey {
             None => self.ranking.tips(),
             Some((cluster, None)) => self.ranking.tips().into_iter().filter(|tip| tip.cluster == *cluster).collect(),
             Some((cluster, Some(id))) => {
-                self.ranking.get(cluster, *id).map(|named| self.ranking.ends_of(named)).unwrap_or_default()
+                self.ranking.get(cluster, *id).map_or_default(|named| self.ranking.ends_of(named))
             }
         }
     }

@@ -326,7 +326,7 @@ impl Keeper {
     /// finish one of them.
     fn attempts(&self, record: &Record, child: TimelineId, parent: Option<&Timeline>) -> BTreeSet<TimelineId> {
         let (ranking, name) = (&self.survey.ranking, self.folder.cluster());
-        let lineage = parent.map(|parent| ranking.lineage(parent)).unwrap_or_default();
+        let lineage = parent.map_or_default(|parent| ranking.lineage(parent));
         let recorded = record.timelines.iter().copied().map(TimelineId);
         // The record forgets them in the end, and so does the archive when the parent is deleted.
         let inherited = parent.into_iter().flat_map(|parent| parent.origin.attempts.iter().copied());

@@ -98,14 +98,14 @@ pub(super) fn write(facts: &GossipState) -> Vec<(String, String)> {
         ("overloaded".to_owned(), if facts.is_overloaded { "yes" } else { "" }.to_owned()),
         ("rewrite".to_owned(), if facts.rewrite_ticket > 0 { facts.rewrite_ticket.to_string() } else { String::new() }),
         ("scripts".to_owned(), if facts.cannot_run_kinds { "failing" } else { "" }.to_owned()),
-        ("system".to_owned(), facts.system.map(|term| term.to_string()).unwrap_or_default()),
+        ("system".to_owned(), facts.system.map_or_default(|term| term.to_string())),
         ("archive.writes".to_owned(), if *writes { "yes" } else { "" }.to_owned()),
         ("archive.whole".to_owned(), if *whole_micros > 0 { whole_micros.to_string() } else { String::new() }),
         ("archive.beginning".to_owned(), beginning.clone()),
-        ("planned".to_owned(), planned.map(|count| count.to_string()).unwrap_or_default()),
+        ("planned".to_owned(), planned.map_or_default(|count| count.to_string())),
         ("split".to_owned(), thresholds.unwrap_or_default()),
         ("split.load".to_owned(), if wants_fair_shares { "yes" } else { "" }.to_owned()),
-        ("stored".to_owned(), stored_bytes.map(|bytes| bytes.to_string()).unwrap_or_default()),
+        ("stored".to_owned(), stored_bytes.map_or_default(|bytes| bytes.to_string())),
     ];
     texts.extend(facts.machine.clone().map(|machine| ("machine".to_owned(), machine)));
     texts.extend(facts.pod.clone().map(|pod| ("pod".to_owned(), pod)));
@@ -163,7 +163,7 @@ pub(super) fn read<'a>(texts: impl Iterator<Item = (&'a str, &'a str)>) -> Optio
         machine: place("machine").map(str::to_owned),
         pod: place("pod").map(str::to_owned),
         region: word("region").filter(|region| !region.is_empty()).map(str::to_owned),
-        preferred_regions: texts.get("preferred").map(|text| read_regions(text)).unwrap_or_default(),
+        preferred_regions: texts.get("preferred").map_or_default(|text| read_regions(text)),
         state,
         plan: word("plan")?.parse().ok()?,
         unsettled: word("unsettled")?.parse().ok()?,
@@ -277,7 +277,7 @@ fn write_part(part: u16, led: &[(ShardId, Term)]) -> String {
         return String::new();
     }
     // Integers always encode.
-    STANDARD_NO_PAD.encode(postcard::to_stdvec(&distances).unwrap_or_default())
+    STANDARD_NO_PAD.encode(postcard::to_vec(&distances).unwrap_or_default())
 }
 
 fn read_part(part: u16, text: &str) -> Option<Vec<(ShardId, Term)>> {

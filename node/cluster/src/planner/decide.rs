@@ -400,7 +400,7 @@ impl Trace {
         Candidate {
             member: report::Member { node, address: self.address(planned).to_owned() },
             region: self.facts.as_ref().and_then(|facts| facts.region.clone()),
-            preferred_regions: self.facts.as_ref().map(|facts| facts.preferred_regions.clone()).unwrap_or_default(),
+            preferred_regions: self.facts.as_ref().map_or_default(|facts| facts.preferred_regions.clone()),
             zone: self.facts.as_ref().and_then(|facts| facts.zone.clone()),
             machine: self.facts.as_ref().and_then(|facts| facts.machine.clone()),
             weight: self.facts.as_ref().map_or(NonZeroU32::MIN, |facts| facts.weight),

@@ -112,7 +112,7 @@ impl Ending {
 
     pub fn unknown(last: Option<Received>) -> Self {
         let (last_status, last_body, last_headers) =
-            last.map(|last| (Some(last.status), last.body, last.headers)).unwrap_or_default();
+            last.map_or_default(|last| (Some(last.status), last.body, last.headers));
         Self::Unknown { last_status, last_body, last_headers }
     }
 }

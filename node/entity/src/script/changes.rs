@@ -197,7 +197,7 @@ fn of_retention(kind: &str, before: &Definition, after: &Definition, terms: &Ter
 }
 
 fn of_members(kind: &str, before: Option<&Definition>, after: &Definition, terms: &Terms) -> Vec<Change> {
-    let known = before.map(Definition::unfilled_defaults).unwrap_or_default();
+    let known = before.map_or_default(Definition::unfilled_defaults);
     let unfilled = names(after.unfilled_defaults().difference(&known)).map(|fields| {
         Change::warning(kind, format!("an optional field does not get its default; use ?? for {fields}"))
     });

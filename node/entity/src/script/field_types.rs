@@ -27,7 +27,7 @@ pub(super) fn check(
     if after.is_removed {
         return Ok(Vec::new());
     }
-    let (mut warnings, indexed_before) = (Vec::new(), before.map(|it| indexed_fields(it, false)).unwrap_or_default());
+    let (mut warnings, indexed_before) = (Vec::new(), before.map_or_default(|it| indexed_fields(it, false)));
     let queried = indexed_fields(after, true);
     for field in indexed_fields(after, false) {
         let now = meaning(after, &field);
@@ -47,7 +47,7 @@ pub(super) fn check(
         }
         let lost = earlier.filter(|_| now.is_none()).map(|earlier| format!("is no longer {}, and ", earlier.name()));
         if lost.is_some() || flaw.is_some() {
-            let cause = flaw.map(|(_, cause)| format!(", because {cause}")).unwrap_or_default();
+            let cause = flaw.map_or_default(|(_, cause)| format!(", because {cause}"));
             warnings.push(format!("the indexed field {field} {}compares as text{cause}", lost.unwrap_or_default()));
         }
     }

@@ -265,7 +265,7 @@ fn context_of(invocation: Invocation<'_>) -> Option<(EntityKey, Timestamp, Versi
     type Any = IgnoredAny;
     type Input = (Any, Any, u64, String, Version, Any, Any, Any, Any, Any, Any);
 
-    let input = Some(invocation.input).filter(|_| invocation.function == Function::Decide)?;
+    let input = (invocation.function == Function::Decide).then_some(invocation.input)?;
     let (_, _, millis, id, version, ..) = serde_json::from_str::<Input>(input).ok()?;
     let now = Timestamp::from_micros(millis.saturating_mul(1000));
     Some((EntityKey::new(invocation.kind, &id).ok()?, now, version))

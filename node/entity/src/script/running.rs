@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use berth_types::caller::Roles;
 use berth_types::event::{EventBody, REPLY_BYTES_MAX, SUMMARY, is_tombstone};
@@ -310,7 +310,7 @@ impl ScriptKind {
                     let message = family::undeclared_erasure(self.name).to_string();
                     return Err(self.mistake(function, in_script_terms(&message)));
                 }
-                events = smallvec![EventBody::erasure()];
+                events = SmallVec::from([EventBody::erasure()]);
                 self.initial()
             }
             _ if head.delete => {
@@ -348,7 +348,7 @@ impl ScriptKind {
 
     fn replaced(&self, before: &Stored, after: Stored) -> Result<Accepted, Error> {
         let json = format!(r#"{{"from":{},"to":{}}}"#, before.version, after.version);
-        let events = smallvec![self.event(MIGRATED, &json, before, &after)?];
+        let events = SmallVec::from([self.event(MIGRATED, &json, before, &after)?]);
         Ok(Accepted { events, reply: "null".into(), state: State::new(after), messages: Vec::new(), calls: Vec::new() })
     }
 
@@ -359,7 +359,7 @@ impl ScriptKind {
         Request { state, filled, newer, .. }: &Request,
         types: &[String],
         mut lines: impl Iterator<Item = &'a str>,
-    ) -> Result<(SmallVec<[EventBody; 1]>, Option<Stored>), Error> {
+    ) -> Result<(SmallVec<EventBody, 1>, Option<Stored>), Error> {
         let (mut events, mut last, mut event_bytes, mut delta_bytes) = (SmallVec::new(), None, 0, 0);
         let before = self.stored(state)?;
         // The state as the script has it, to which its patches refer.

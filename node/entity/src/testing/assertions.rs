@@ -144,7 +144,7 @@ impl<E: Entity> Scenario<E> {
     fn show_message(&self, message: &Message) -> String {
         let Message { kind, id, command, body, answer, at, if_exists, tag, is_checked, .. } = message;
         let receiver = self.runner.registry.get(kind).or_else(|| self.runner.receivers.as_ref()?.get(kind));
-        let schemas = receiver.map(|receiver| description(&**receiver)).unwrap_or_default();
+        let schemas = receiver.map_or_default(|receiver| description(&**receiver));
 
         let mut parts =
             vec![format!("{command} {} to {kind}/{id}", sorted(body.clone(), &schemas["commands"][command]))];

@@ -64,7 +64,7 @@ fn warn(kinds: &Registry, sender: &dyn Kind, message: &Message, now: Timestamp) 
     }
 
     let place = sender.script().and_then(|script| script.place_of(""));
-    let place = place.map(|place| format!("{place}: ")).unwrap_or_default();
+    let place = place.map_or_default(|place| format!("{place}: "));
     let sentence = sentence(kind, command, sender.script().is_some());
     warnings::print_once(&format!("{place}in the kind {}, {sentence}", sender.name()));
 }

@@ -113,7 +113,7 @@ impl BodySchema {
 
     /// Lists the body's violations of the schema; none if it is not JSON.
     pub(super) fn violations(&self, body: &str) -> Vec<Violation> {
-        serde_json::from_str(body).map(|value| self.check(&value, body)).unwrap_or_default()
+        serde_json::from_str(body).map_or_default(|value| self.check(&value, body))
     }
 
     /// The JSON in which decimals have no zeros beyond the digits of their fields; `None` if it had none. This costs

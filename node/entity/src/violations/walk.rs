@@ -194,9 +194,9 @@ impl<'a> Walk<'a> {
     }
 
     /// The subschemas from `properties` and `patternProperties`.
-    fn schemas_of_member(&mut self, node: &Node, name: &str) -> Result<SmallVec<[Id; 2]>, GaveUp> {
+    fn schemas_of_member(&mut self, node: &Node, name: &str) -> Result<SmallVec<Id, 2>, GaveUp> {
         self.steps += 1;
-        let mut schemas: SmallVec<_> = node.properties.get(name).copied().into_iter().collect();
+        let mut schemas: SmallVec<_, _> = node.properties.get(name).copied().into_iter().collect();
         for (pattern, id) in &node.pattern_properties {
             if self.passes(pattern, &name.into())? {
                 schemas.push(*id);

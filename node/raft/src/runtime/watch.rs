@@ -32,7 +32,7 @@ struct State<T> {
     /// Counts the changes.
     version: u64,
     /// At most one task per receiver, by its number. One that has stopped waiting stays, and is woken once in vain.
-    waiting: SmallVec<[(u64, Waker); 2]>,
+    waiting: SmallVec<(u64, Waker), 2>,
     senders: usize,
     receivers: usize,
     /// Number of the newest receiver.

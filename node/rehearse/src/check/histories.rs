@@ -54,7 +54,7 @@ struct Folding {
 impl Walk<'_> {
     pub(super) fn kind(&mut self, name: &str) -> Result<(), Error> {
         let (checks, store, shard) = (self.checks, &self.shard.store, self.shard.id);
-        let prefix = checks.arguments.entity.as_ref().map(|entity| entity.id().to_owned()).unwrap_or_default();
+        let prefix = checks.arguments.entity.as_ref().map_or_default(|entity| entity.id().to_owned());
         let (span, mut batch) = (Span { kind: name.to_owned(), prefix }, Batch::default());
         let plan = checks.plans.get(name);
         for keys in pages::entities(store, shard, span) {

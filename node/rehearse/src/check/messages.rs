@@ -125,7 +125,7 @@ fn cause_of(error: &CommandError, pointer: Option<&str>) -> String {
         CommandError::Unknown(_) => "this release has no such command".to_owned(),
         CommandError::Invalid { detail, .. } => {
             let misfit = folding::misfit(detail.trim_start_matches("the body is invalid: "));
-            format!("its body {misfit}{}", pointer.map(|pointer| format!(", at {pointer}")).unwrap_or_default())
+            format!("its body {misfit}{}", pointer.map_or_default(|pointer| format!(", at {pointer}")))
         }
         CommandError::Failed(_) => "the kind fails to read it".to_owned(),
     }

@@ -214,5 +214,5 @@ fn times(due: Option<u64>, before: Before) -> String {
         let is_written = due.is_some_and(|micros| write!(text, "{}", Timestamp::from_micros(micros)).is_ok());
         if is_written { text } else { "never".to_owned() }
     };
-    format!("due {}{}", shown(due), before.map(|before| format!(" instead of {}", shown(before))).unwrap_or_default())
+    format!("due {}{}", shown(due), before.map_or_default(|before| format!(" instead of {}", shown(before))))
 }

@@ -71,7 +71,7 @@ fn finish(kind: &dyn Kind, state: &State, history: &History<'_>) -> Option<Entit
 /// Kinds see neither the version nor the time of an event.
 fn stored(event: &Event<'_>) -> StoredEvent {
     let copy = |text: &str| Bytes::copy_from_slice(text.as_bytes());
-    let metadata = event.metadata.map(|metadata| copy(metadata.get())).unwrap_or_default();
+    let metadata = event.metadata.map_or_default(|metadata| copy(metadata.get()));
     StoredEvent { version: 0, time_micros: 0, event_type: copy(&event.name), data: copy(event.data.get()), metadata }
 }
 

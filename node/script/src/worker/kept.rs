@@ -115,7 +115,7 @@ mod tests {
         for step in 0..200 {
             let json = states[random_value(1, step) as usize % states.len()].clone();
             let answer = Answer { json, has_newer_fields: step % 2 == 0 };
-            let message = postcard::to_io(&node.send(&answer), Vec::new()).unwrap();
+            let message = postcard::to_vec(&node.send(&answer)).unwrap();
             reused += usize::from(message.len() < answer.json.len() / 2);
             let received = worker.receive(postcard::from_bytes(&message).unwrap()).unwrap();
             assert!(received.json == answer.json && received.has_newer_fields == answer.has_newer_fields);

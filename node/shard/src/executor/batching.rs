@@ -223,9 +223,9 @@ fn metadata_of(command: &Command) -> Bytes {
     }
     let cause = match command.action {
         Action::Expire => metadata::EXPIRED.to_owned(),
-        _ => command.envelope().map(Envelope::id).unwrap_or_default(),
+        _ => command.envelope().map_or_default(Envelope::id),
     };
-    let traceparent = command.answer.sampled_trace().map(|trace| trace.text().as_str().to_owned()).unwrap_or_default();
+    let traceparent = command.answer.sampled_trace().map_or_default(|trace| trace.text().as_str().to_owned());
     metadata::encode(&metadata::Fields {
         principal: command.principal.as_str().into(),
         cause: cause.into(),

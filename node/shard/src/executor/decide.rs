@@ -1,7 +1,7 @@
 //! Decides a command against a view of its entity: precondition, the kind's decision, limits. Pure.
 
 use bytes::Bytes;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use berth_node_entity::access::Standing;
 use berth_node_entity::ambient::Ambient;
@@ -198,7 +198,7 @@ pub(super) fn delete(view: &View, command: &Command, event: EventBody) -> Result
     }
     let state = command.kind.initial();
     let json = Some(command.kind.state_json(&state)?);
-    let events = smallvec![event];
+    let events = SmallVec::from([event]);
     Ok(Verdict { events, state, deleted: true, json, ..Verdict::without_events(view, Outcome::done()) })
 }
 

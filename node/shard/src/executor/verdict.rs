@@ -81,7 +81,7 @@ impl View {
 #[derive(Debug)]
 pub struct Verdict {
     pub outcome: Outcome,
-    pub events: SmallVec<[EventBody; 1]>,
+    pub events: SmallVec<EventBody, 1>,
     /// The state after the events; the unchanged state without events.
     pub state: State,
     /// True if the entity is deleted afterwards.

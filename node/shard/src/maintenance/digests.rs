@@ -190,7 +190,7 @@ impl Reader<'_> {
         if page.is_none() && may_be_forgotten() {
             return Ok(Digest { events: Events::Removed(range.until), derived: Vec::new() });
         }
-        let stored = page.map(|page| page.events).unwrap_or_default();
+        let stored = page.map_or_default(|page| page.events);
         self.bytes += stored.iter().map(|event| event.stored_bytes() as usize).sum::<usize>();
         let (events, mut derived) = (hash_events(range.after, &stored), Vec::new());
         if matches!(events, Events::Hash { last, .. } if last == range.until)

@@ -37,7 +37,7 @@ pub(super) async fn unread_field(
     let mut after = 0;
     while after < last {
         let page = shard.events_within(key, after, EVENTS_AT_ONCE, PAGE_BYTES_MAX).await?;
-        let mut events = page.map(|page| page.events).unwrap_or_default();
+        let mut events = page.map_or_default(|page| page.events);
         events.retain(|event| event.version <= last);
         let Some(newest) = events.last() else { break };
         after = newest.version;

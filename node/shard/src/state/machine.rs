@@ -65,7 +65,7 @@ pub struct Applied {
     pub log_id: LogId,
     pub incarnation: u32,
     /// One per record, in order.
-    pub verdicts: SmallVec<[Verdict; 4]>,
+    pub verdicts: SmallVec<Verdict, 4>,
 }
 
 /// An entity's state after a record, as the owner computed it when it decided.

@@ -221,7 +221,7 @@ impl Shard {
                 event_type: Bytes::from_static(b"added"),
                 data: vec![b'0' + below(10) as u8; below(200) as usize].into(),
             };
-            let events: SmallVec<[EventBody; 1]> = (0..=below(2)).map(event).collect();
+            let events: SmallVec<EventBody, 1> = (0..=below(2)).map(event).collect();
             versions.insert(key.clone(), base_version + events.len() as Version);
             let origin = match below(2) {
                 0 => KeyOrigin::Client,

@@ -18,7 +18,7 @@ use berth_shared::key::EntityKey;
 use bytes::Bytes;
 use hashbrown::HashSet;
 use proptest::prelude::*;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 /// A proposed record, in small numbers so that collisions happen.
 #[derive(Clone, Debug)]
@@ -243,7 +243,7 @@ fn states_computed_on_top_of_a_dropped_record_are_not_taken() {
             agenda: None,
             time_micros: 5,
             outcome: Outcome { status: Status::Accepted, reply: "null".into(), reason: Bytes::new() },
-            events: smallvec![event],
+            events: SmallVec::from([event]),
             is_joined: false,
         };
         Arc::new(Batch::new(1, vec![record]))
@@ -276,7 +276,10 @@ fn replicas_with_different_histories_have_different_content_hashes() {
             agenda: None,
             time_micros: 5,
             outcome: Outcome { status: Status::Accepted, reply: "null".into(), reason: Bytes::new() },
-            events: smallvec![EventBody { event_type: "added".into(), data: Bytes::copy_from_slice(by.as_bytes()) }],
+            events: SmallVec::from([EventBody {
+                event_type: "added".into(),
+                data: Bytes::copy_from_slice(by.as_bytes()),
+            }]),
             is_joined: false,
         };
         replica.apply(LogId { term: 1, index: 1 }, &Arc::new(Batch::new(1, vec![record])));
@@ -301,7 +304,7 @@ fn metadata_of_a_command_is_kept_with_its_events() {
             agenda: None,
             time_micros: 5,
             outcome: Outcome { status: Status::Accepted, reply: "null".into(), reason: Bytes::new() },
-            events: smallvec![event.clone(), event],
+            events: SmallVec::from([event.clone(), event]),
             is_joined: false,
         };
         let received = Batch::decode(Batch::new(1, vec![record]).bytes().clone()).unwrap();

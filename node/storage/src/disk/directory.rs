@@ -89,7 +89,7 @@ impl DirectoryDisk {
         let new = self.path.join(name_of_new(name));
         let file = open_file(&new)?;
         file.set_len(0)?;
-        initialise(FileBackend::new(file).map_err(io::Error::other)?)?;
+        initialise(FileBackend::new(file))?;
         self.move_to(&new, name)
     }
 
@@ -131,7 +131,7 @@ impl Disk for DirectoryDisk {
         if file.metadata().map_err(explain)?.len() == 0 {
             return Err(explain(emptied()));
         }
-        let locks = FileBackend::new(file.try_clone().map_err(explain)?).map_err(io::Error::other)?;
+        let locks = FileBackend::new(file.try_clone().map_err(explain)?);
         Backend::new(DatabaseFile { file: self.watch(name, file), locks })
     }
 

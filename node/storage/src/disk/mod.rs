@@ -172,33 +172,33 @@ impl FileSize {
 }
 
 impl StorageBackend for Backend {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.storage.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.storage.read(offset, out).map_err(unreadable)
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        self.storage.read(offset, out).map_err(|error| unreadable(error.into()).into())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.storage.set_len(len)?;
         self.size.0.length.store(len, Ordering::Relaxed);
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         if planted::is(Bug::SkipFsync) {
             return Ok(());
         }
         self.storage.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.size.0.written.fetch_add(data.len() as u64, Ordering::Relaxed);
         self.storage.write(offset, data)
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.storage.close()
     }
 

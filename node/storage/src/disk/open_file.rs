@@ -94,27 +94,27 @@ pub(super) fn uncache(file: &File, offset: u64, len: u64) {
 pub(super) fn uncache(_: &File, _offset: u64, _len: u64) {}
 
 impl StorageBackend for DatabaseFile {
-    fn len(&self) -> io::Result<u64> {
-        plain::Storage::length(&self.file)
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(plain::Storage::length(&self.file)?)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        plain::Storage::read_at(&self.file, offset, out)
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(plain::Storage::read_at(&self.file, offset, out)?)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.file.with(|file| file.set_len(len))
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(self.file.with(|file| file.set_len(len))?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        plain::Storage::sync(&self.file)
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(plain::Storage::sync(&self.file)?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        plain::Storage::write_at(&self.file, offset, data)
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        Ok(plain::Storage::write_at(&self.file, offset, data)?)
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.locks.close()
     }
 

@@ -14,7 +14,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 use berth_shared::seam::Random;
 use berth_shared::seam::random::SeededRandom;
@@ -460,13 +460,13 @@ impl OpenFile {
 }
 
 impl StorageBackend for OpenFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         let mut state = self.disk.shared.state.lock();
         state.check_power()?;
         Ok(self.file(&mut state)?.written.len() as u64)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let mut state = self.disk.shared.state.lock();
         state.check_power()?;
         fail_if(state.faults.read, "read")?;
@@ -474,19 +474,19 @@ impl StorageBackend for OpenFile {
         let span = span(offset, out.len())?;
         let file = self.file(&mut state)?;
         file.bad.check_read(span.clone())?;
-        out.copy_from_slice(file.written.get(span).ok_or(io::ErrorKind::UnexpectedEof)?);
+        out.copy_from_slice(file.written.get(span).ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?);
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let operation = Operation::Resize { bytes: len };
         let len = usize::try_from(len).map_err(io::Error::other)?;
-        self.change(operation, len..len, |file| file.set_len(len))
+        Ok(self.change(operation, len..len, |file| file.set_len(len))?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let name = self.name.lock().clone();
-        self.disk.watched(&name, Operation::Sync, || {
+        let synced = self.disk.watched(&name, Operation::Sync, || {
             let mut state = self.disk.shared.state.lock();
             state.check_power()?;
             if state.gates > 0 {
@@ -499,12 +499,13 @@ impl StorageBackend for OpenFile {
             }
             self.file(&mut state)?.sync();
             Ok(())
-        })
+        });
+        Ok(synced?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let span = span(offset, data.len())?;
-        self.change(Operation::Write { offset, bytes: data }, span.clone(), |file| file.write(span, data))
+        Ok(self.change(Operation::Write { offset, bytes: data }, span.clone(), |file| file.write(span, data))?)
     }
 }
 

@@ -348,7 +348,6 @@ fn take_u32_sized(input: &mut Bytes, what: &'static str) -> Result<Bytes, Error>
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use smallvec::smallvec;
 
     use berth_shared::ids::ShardId;
     use berth_shared::part::Part;
@@ -368,10 +367,10 @@ mod tests {
                 base_version: 4,
                 time_micros: 1_767_225_600_000_001,
                 outcome: Outcome { status: Status::Accepted, reply: Bytes::from_static(b"null"), reason: Bytes::new() },
-                events: smallvec![EventBody {
+                events: SmallVec::from([EventBody {
                     event_type: Bytes::from_static(b"item-added"),
                     data: Bytes::from_static(br#"{"sku":"x","quantity":1,"unitPriceCents":5}"#),
-                }],
+                }]),
                 metadata: Bytes::new(),
                 agenda: None,
                 is_joined: false,
@@ -390,7 +389,7 @@ mod tests {
                     reply: Bytes::from_static(b"too little"),
                     reason: Bytes::from_static(b"insufficient-funds"),
                 },
-                events: smallvec![],
+                events: SmallVec::new(),
                 metadata: Bytes::new(),
                 agenda: None,
                 is_joined: false,

@@ -121,7 +121,7 @@ pub struct Record {
     pub base_version: Version,
     pub time_micros: u64,
     pub outcome: Outcome,
-    pub events: SmallVec<[EventBody; 1]>,
+    pub events: SmallVec<EventBody, 1>,
     /// A JSON object about the command, such as who sent it; empty if there is none. No decision depends on it.
     pub metadata: Bytes,
     /// `None` for most commands: those that neither send messages nor are one, of kinds without timers.
@@ -327,11 +327,11 @@ impl Fingerprint {
 
 pub fn digest(fields: &[&[u8]]) -> [u8; 16] {
     // One call with all bytes costs far less than a call for each field.
-    let mut short = smallvec::SmallVec::<[u8; 256]>::new();
+    let mut short = smallvec::SmallVec::<u8, 256>::new();
     let hash = if fields.iter().map(|field| 8 + field.len()).sum::<usize>() <= short.capacity() {
         for field in fields {
-            short.extend_from_slice(&(field.len() as u64).to_le_bytes());
-            short.extend_from_slice(field);
+            short.extend((field.len() as u64).to_le_bytes());
+            short.extend(*field);
         }
         blake3::hash(&short)
     } else {

@@ -55,7 +55,7 @@ pub(super) fn move_apart(database: &Database, mixed: &Mixed, bytes_max: usize) -
     {
         let open = |table: Table| transaction.open_table(table.definition()).map_err(redb::Error::from);
         let (mut entities, mut deleted) = (open(Table::Entity)?, open(Table::Deleted)?);
-        for (read, row) in entities.range::<&[u8]>(mixed.from.as_slice()..)?.enumerate() {
+        for (read, row) in entities.range(mixed.from.as_slice()..)?.enumerate() {
             let (key, row) = row?;
             let (key, row) = (key.value(), row.value());
             if !key.starts_with(&mixed.of_kind) {

@@ -110,7 +110,7 @@ fn lists(table: &impl ReadableTable<Bytes, Bytes>, key: &[u8], wanted: &[u8]) ->
 /// Costs one lookup per kind.
 fn kinds(table: &impl ReadableTable<Bytes, Bytes>, prefix: Prefix) -> Result<Vec<Vec<u8>>, Error> {
     let (mut kinds, mut from, end) = (Vec::new(), prefix.key(&[KEYS]), prefix.key(&[KEYS + 1]));
-    while let Some((key, _)) = table.range::<&[u8]>(from.as_slice()..end.as_slice())?.next().transpose()? {
+    while let Some((key, _)) = table.range(from.as_slice()..end.as_slice())?.next().transpose()? {
         let name = &key.value()[GENERATION_BYTES + 1..];
         let kind = split_name(name).map_or(name, |(kind, _)| kind);
         from = prefix.key(&[&[KEYS], kind, &[1]].concat());

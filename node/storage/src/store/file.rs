@@ -1,7 +1,7 @@
 //! The store's file: its tables, reading rows from a transaction, and writing a layer in one. Blocking; callers decide when.
 
 use std::collections::BTreeMap;
-use std::ops::{Bound, ControlFlow, Deref, RangeBounds};
+use std::ops::{Bound, ControlFlow, Deref};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -150,7 +150,7 @@ pub(super) fn begin_write(database: &Database, durability: Durability) -> Result
 pub(super) fn shard_heads(transaction: &ReadTransaction) -> Result<BTreeMap<ShardId, ShardHead>, Error> {
     let table = transaction.open_table(Table::Shard.definition()).map_err(redb::Error::from)?;
     let mut heads = BTreeMap::new();
-    for row in table.range::<&[u8]>(..)? {
+    for row in table.range(..)? {
         let (key, value) = row?;
         let shard = layout::shard_of_key(key.value()).map_err(|error| Error::damaged("shards", key.value(), error))?;
         let head = layout::decode_shard(key.value(), value.value());
@@ -219,13 +219,13 @@ impl<T: ReadableTable<Bytes, Bytes>> EntityTables<T> {
         let wanted = layout::events_key(entity_key, begins.max(after + 1));
         let highest = layout::events_key(entity_key, Version::MAX);
         // The row that holds the first wanted event starts at or before it.
-        let start = match self.events.range::<&[u8]>(lowest.as_slice()..=wanted.as_slice())?.next_back() {
+        let start = match self.events.range(lowest.as_slice()..=wanted.as_slice())?.next_back() {
             Some(row) => row?.0.value().to_vec(),
             None => wanted,
         };
 
         let mut next = after + 1;
-        for row in self.events.range::<&[u8]>(start.as_slice()..=highest.as_slice())? {
+        for row in self.events.range(start.as_slice()..=highest.as_slice())? {
             let (key, value) = row?;
             let events = layout::decode_events(key.value(), value.value());
             let events = events.map_err(|error| Error::damaged("events", key.value(), error))?;
@@ -268,7 +268,7 @@ pub(super) fn visit_outcomes(
     let table = transaction.open_table(Table::Outcome.definition()).map_err(redb::Error::from)?;
     let lowest = layout::outcome_key(shard, generation, Lane::Gateway, 0);
     let highest = layout::outcome_key(shard, generation, Lane::Client, u64::MAX);
-    for row in table.range::<&[u8]>(lowest.as_slice()..=highest.as_slice())? {
+    for row in table.range(lowest.as_slice()..=highest.as_slice())? {
         let (key, value) = row?;
         let outcome = layout::decode_outcome(key.value(), value.value());
         visit(outcome.map_err(|error| Error::damaged("outcomes", key.value(), error))?);
@@ -371,7 +371,7 @@ impl Writer<'_> {
         let (entity_key, version) = earlier::split_key(key).map_err(damaged)?;
         let begins = RemovalMark::read(&self.tables.removals, entity_key)?.events_before;
         let [first, last] = [begins, version].map(|version| layout::events_key(entity_key, version));
-        Ok(begins <= version && self.tables.events.range::<&[u8]>(first.as_slice()..=last.as_slice())?.next().is_some())
+        Ok(begins <= version && self.tables.events.range(first.as_slice()..=last.as_slice())?.next().is_some())
     }
 
     fn entity(&mut self, entity_key: &[u8], key: &EntityKey, entity: &PendingEntity) -> Result<(), Error> {
@@ -442,7 +442,7 @@ impl Writer<'_> {
 
         let events_before = head.version + 1;
         let [first, end] = [0, events_before].map(|version| layout::events_key(entity_key, version));
-        let is_long = events.range::<&[u8]>(first.as_slice()..end.as_slice())?.nth(ROWS_AT_ONCE_MAX).is_some();
+        let is_long = events.range(first.as_slice()..end.as_slice())?.nth(ROWS_AT_ONCE_MAX).is_some();
         if is_long {
             let mark = RemovalMark { events_before, ..RemovalMark::read(removals, entity_key)? };
             return mark.write(removals, self.written, entity_key);
@@ -459,7 +459,7 @@ impl Writer<'_> {
         let EntityTables { events, removals, .. } = &mut self.tables;
         let mark = RemovalMark::read(removals, entity_key)?;
         let [first, last] = [0, beginning.version].map(|version| layout::events_key(entity_key, version));
-        let found = events.range::<&[u8]>(first.as_slice()..=last.as_slice())?.next_back().transpose()?;
+        let found = events.range(first.as_slice()..=last.as_slice())?.next_back().transpose()?;
         let found = found.map(|(key, row)| (key.value().to_vec(), layout::decode_events(key.value(), row.value())));
         // Otherwise the history begins later by now.
         let Some((key, row)) = found.filter(|_| mark.events_before <= beginning.version) else { return Ok(()) };
@@ -469,7 +469,7 @@ impl Writer<'_> {
         let later = later.into_iter().filter(|event| event.version > beginning.version);
         let kept: Vec<_> = std::iter::once(beginning.clone()).chain(later).collect();
         remove(events, self.written, &key)?;
-        if events.range::<&[u8]>(first.as_slice()..last.as_slice())?.next().is_some()
+        if events.range(first.as_slice()..last.as_slice())?.next().is_some()
             || has_earlier(self.transaction, entity_key, beginning.version)?
         {
             RemovalMark { events_before: beginning.version, ..mark }.write(removals, self.written, entity_key)?;
@@ -499,7 +499,7 @@ impl Writer<'_> {
 fn has_earlier(transaction: &WriteTransaction, entity_key: &[u8], begins: Version) -> Result<bool, Error> {
     let table = transaction.open_table(Table::Earlier.definition()).map_err(redb::Error::from)?;
     let keys = earlier::before(entity_key, begins);
-    let has_any = table.range::<&[u8]>(keys.start.as_slice()..keys.end.as_slice())?.next().is_some();
+    let has_any = table.range(keys.start.as_slice()..keys.end.as_slice())?.next().is_some();
     Ok(has_any)
 }
 
@@ -528,7 +528,7 @@ pub(super) fn write_run(
 
     let (Some(&(first, _)), Some(&(last, _))) = (rows.first(), rows.last()) else { return Ok(()) };
     let is_run = rows.len() >= CURSOR_ROWS_MIN && rows.is_sorted_by(|one, next| one.0 < next.0);
-    if !is_run || table.range::<&[u8]>(first..=last)?.next().is_some() {
+    if !is_run || table.range(first..=last)?.next().is_some() {
         return rows.iter().try_for_each(|&(key, row)| match row {
             [] => remove(table, written, key),
             row => insert(table, written, key, row),
@@ -556,10 +556,10 @@ pub(super) fn remove(
     Ok(())
 }
 
-fn remove_range<'k>(
+fn remove_range(
     table: &mut redb::Table<'_, Bytes, Bytes>,
     written: &mut Written,
-    keys: impl RangeBounds<&'k [u8]> + 'k,
+    keys: impl redb::KeyRange<Bytes>,
 ) -> Result<(), Error> {
     let name = table.name().to_owned();
     let count = |key: &[u8], row: &[u8]| {
@@ -567,5 +567,5 @@ fn remove_range<'k>(
         written.removed += (key.len() + row.len()) as u64;
         false
     };
-    Ok(table.retain_in::<&[u8], _>(keys, count)?)
+    Ok(table.retain_in(keys, count)?)
 }

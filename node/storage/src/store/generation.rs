@@ -65,7 +65,7 @@ pub(super) fn orphans(
         let table = transaction.open_table(kind.definition()).map_err(redb::Error::from)?;
         let mut from = Vec::new();
         // One lookup per generation, not one per row.
-        while let Some(row) = table.range::<&[u8]>(from.as_slice()..)?.next() {
+        while let Some(row) = table.range(from.as_slice()..)?.next() {
             let (key, _) = row?;
             let generation = layout::generation_of_key(key.value());
             let (shard, generation) = generation.map_err(|error| Error::damaged(kind.name(), key.value(), error))?;
@@ -98,7 +98,7 @@ pub(super) fn clear(database: &Database, shard: ShardId, generation: u32) -> Res
     for kind in Table::of_generations() {
         let mut table = transaction.open_table(kind.definition()).map_err(redb::Error::from)?;
         let mut keys = Vec::new();
-        for row in table.range::<&[u8]>(first.as_slice()..end.as_slice())? {
+        for row in table.range(first.as_slice()..end.as_slice())? {
             if rows >= CLEARED_ROWS_MAX || bytes >= CLEARED_BYTES_MAX {
                 is_all = false;
                 break;

@@ -3,6 +3,7 @@
 //! Outcomes and the filters of idempotency keys can be many. But they never change, are added at the end of their lane, and are
 //! removed from its beginning. So they can be copied while the shard serves, and the split only has to catch up.
 
+use redb::ReadableTable;
 use std::ops::Range;
 
 use redb::{ReadOnlyTable, ReadTransaction};
@@ -59,7 +60,7 @@ pub(super) fn complete(shared: &Shared, from: Prefix, to: Prefix) -> Result<(), 
         let opened = open(&reading, table)?;
         let mut next = Some(Vec::new());
         while let Some(start) = next.take() {
-            for row in opened.range::<&[u8]>(from.key(&start).as_slice()..end.as_slice())? {
+            for row in opened.range(from.key(&start).as_slice()..end.as_slice())? {
                 let (key, row) = row?;
                 let own = &key.value()[GENERATION_BYTES..];
                 if !is_copied(table, own) {
@@ -100,7 +101,7 @@ impl Slice {
     ) -> Result<(), Error> {
         let opened = open(reading, table)?;
         let range = |Range { start, end }: Range<&[u8]>, prefix: Prefix| {
-            opened.range::<&[u8]>(prefix.key(start).as_slice()..prefix.key(end).as_slice())
+            opened.range(prefix.key(start).as_slice()..prefix.key(end).as_slice())
         };
         let end = place::successor(lane).unwrap_or_default();
         let first = range(lane..&end, from)?.next().transpose()?;

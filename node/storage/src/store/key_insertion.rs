@@ -26,7 +26,7 @@ pub(super) fn write(
 ) -> Result<(), Error> {
     let encode = |(key, row): &Row<'_>| {
         let key = place.key(Table::Key, key);
-        let row = row.as_ref().map(|row| layout::encode_plain(Table::Key, &key, row)).unwrap_or_default();
+        let row = row.as_ref().map_or_default(|row| layout::encode_plain(Table::Key, &key, row));
         (key, row)
     };
 

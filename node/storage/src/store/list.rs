@@ -1,6 +1,7 @@
 //! Lists entities by id. Calls block and read a bounded number of rows; the caller resumes where one stopped. Layers and file
 //! are merged as in [`super::read`].
 
+use redb::ReadableTable;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -163,7 +164,7 @@ fn in_file(
     let wanted = [&of_kind[..], span.prefix.as_bytes()].concat();
     let start = start(span, after).map(|id| [&of_kind[..], id.as_bytes()].concat());
     let (mut found, mut last) = (Listed::default(), None);
-    for row in table.range::<&[u8]>((start.as_ref().map(Vec::as_slice), Bound::Unbounded))? {
+    for row in table.range((start.as_ref().map(Vec::as_slice), Bound::Unbounded))? {
         let (key, value) = row?;
         let key = key.value();
         if !key.starts_with(&wanted) {

@@ -32,7 +32,7 @@ pub(super) struct Place {
 }
 
 /// Ranges of whole keys, in the order of the keys without their prefixes.
-pub(super) type Ranges = SmallVec<[Range<Vec<u8>>; 1]>;
+pub(super) type Ranges = SmallVec<Range<Vec<u8>>, 1>;
 
 impl Place {
     pub(super) fn of(shard: ShardId, head: &ShardHead) -> Self {

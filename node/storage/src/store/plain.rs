@@ -1,5 +1,6 @@
 //! Reads of plain tables, merged with the layers as [`super::read`] describes. All calls block.
 
+use redb::ReadableTable;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -167,7 +168,7 @@ impl<'a> Scan<'a> {
         let from = if self.after < self.prefix { self.prefix.to_vec() } else { place::next_key(self.after) };
         let (mut count, mut bytes) = (0, 0);
         'ranges: for range in place.ranges(self.table, &from, place::successor(self.prefix).as_deref()) {
-            for row in table.range::<&[u8]>(range.start.as_slice()..range.end.as_slice())? {
+            for row in table.range(range.start.as_slice()..range.end.as_slice())? {
                 if count == self.limit || bytes > self.bytes_max {
                     break 'ranges;
                 }

@@ -3,6 +3,7 @@
 //!
 //! Shards that share a prefix are copied together, in one transaction. So the new store has a shard whole or not at all.
 
+use redb::ReadableTable;
 use std::collections::BTreeSet;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -180,7 +181,7 @@ fn visit_rows(reading: &ReadTransaction, table: Table, from: &[u8], to: &[u8], v
         opened => opened.map_err(redb::Error::from)?,
     };
     let sealed_as = if table == Table::Deleted { Table::Entity } else { table };
-    for row in opened.range::<&[u8]>(from..to)? {
+    for row in opened.range(from..to)? {
         let (key, row) = row?;
         let (key, row) = (key.value(), row.value());
         layout::open(sealed_as, key, row).map_err(|error| Error::damaged(table.name(), key, error))?;

@@ -351,12 +351,13 @@ fn sum(page: &[u8]) -> u32 {
 }
 
 impl StorageBackend for Summed {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.backend.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.backend.read(offset, out).inspect_err(|error| self.sums.report(&format!("the store's file: {error}")))?;
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        let read = self.backend.read(offset, out).map_err(io::Error::from);
+        read.inspect_err(|error| self.sums.report(&format!("the store's file: {error}")))?;
         if !offset.is_multiple_of(PAGE_BYTES as u64) || !out.len().is_multiple_of(PAGE_BYTES) {
             return Ok(());
         }
@@ -370,13 +371,13 @@ impl StorageBackend for Summed {
             if page > 0 && known != 0 && sum(bytes) != known {
                 let error = damaged_page(page);
                 self.sums.report(&format!("the store's file: {error}"));
-                return Err(error);
+                return Err(error.into());
             }
         }
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let _changing = self.sums.changing.read();
         self.backend.set_len(len)?;
         let mut state = self.sums.state.lock();
@@ -386,12 +387,12 @@ impl StorageBackend for Summed {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.sums.flush()?;
         self.backend.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         if offset == 0 {
             self.sums.expect_header(data)?;
             return self.backend.write(offset, data);
@@ -408,7 +409,7 @@ impl StorageBackend for Summed {
         Ok(())
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.sums.flush()?;
         self.backend.close()
     }

@@ -56,7 +56,7 @@ fn changed_row(file: &File, shard: ShardId, change: Change<'_>) -> Result<Option
     let open = |table: Table| reading.open_table(table.definition()).map_err(redb::Error::from);
     let (rows, marks) = (open(Table::Events)?, open(Table::Removal)?);
     let (first, end) = (place.entities().key(&[]), place.entities().end());
-    for row in rows.range::<&[u8]>(first.as_slice()..end.as_slice())? {
+    for row in rows.range(first.as_slice()..end.as_slice())? {
         let (key, row) = row?;
         let key = key.value();
         let damaged = |error| Error::damaged(Table::Events.name(), key, error);

@@ -6,6 +6,7 @@
 //!
 //! A view shares the layers with the shard's [stack](super::stack), which puts later changes on top of them.
 
+use redb::ReadableTable;
 use std::cell::OnceCell;
 use std::collections::{BTreeSet, btree_map};
 use std::fmt;
@@ -177,7 +178,7 @@ impl ShardView {
             let table = self.transaction.open_table(heads.definition()).map_err(redb::Error::from)?;
             let first = self.place.entities().key(&[]);
             let (mut from, end) = (first.clone(), self.place.entities().end());
-            while let Some((key, _)) = table.range::<&[u8]>(from.as_slice()..end.as_slice())?.next().transpose()? {
+            while let Some((key, _)) = table.range(from.as_slice()..end.as_slice())?.next().transpose()? {
                 let entity = layout::decode_name(&key.value()[GENERATION_BYTES..]);
                 let entity = entity.map_err(|error| Error::damaged(heads.name(), key.value(), error))?;
                 from = [&first[..], entity.kind().as_bytes(), &[1]].concat();
@@ -212,7 +213,7 @@ impl ShardView {
         let mut pending = PendingRows::new(&self.layers, from, to, direction);
         let table = self.derived_table()?;
         let ranges = self.place.ranges(Table::Derived, from, Some(to));
-        let ranges = ranges.iter().map(|range| table.range::<&[u8]>(range.start.as_slice()..range.end.as_slice()));
+        let ranges = ranges.iter().map(|range| table.range(range.start.as_slice()..range.end.as_slice()));
         let mut stored = ranges.collect::<Result<Vec<_>, _>>()?.into_iter().flatten();
         let mut next_pending = pending.next();
         loop {

@@ -130,7 +130,7 @@ async fn list_penalties<P: AdminPort>(State(port): State<Arc<P>>, parts: Parts) 
 }
 
 async fn lift_penalty<P: AdminPort>(State(port): State<Arc<P>>, id: Parameters<String>, parts: Parts) -> Answer<P> {
-    let ask = penalty_view::Ask::Lift { id: id.map(|Path(id)| id).unwrap_or_default() };
+    let ask = penalty_view::Ask::Lift { id: id.map_or_default(|Path(id)| id) };
     let report = port.penalties(ask, &parts).await?;
     if report.lifted.is_none() {
         return Err(P::problem(Code::NotFound, penalty_view::NOT_FOUND.to_owned()).into());

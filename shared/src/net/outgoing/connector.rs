@@ -60,7 +60,7 @@ impl Connector {
         let proxy = self.proxies.route(&uri);
         let connected = self.seams.spawner.timeout(CONNECT_MAX, self.connect_by(&server, proxy.as_ref())).await;
         connected.unwrap_or_else(|| {
-            let way = proxy.map(|proxy| format!(" through the proxy {}", proxy.uri())).unwrap_or_default();
+            let way = proxy.map_or_default(|proxy| format!(" through the proxy {}", proxy.uri()));
             let cause = format!("no answer{way} within {} s", CONNECT_MAX.as_secs());
             Err(Error::Connect { server: server.authority(), cause })
         })

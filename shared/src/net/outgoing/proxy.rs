@@ -40,7 +40,7 @@ impl Proxies {
             found => Ok(found.map_or("", |(_, address)| address)),
         };
         let matcher = Matcher::builder().https(proxy("HTTPS_PROXY")?).http(proxy("HTTP_PROXY")?);
-        Ok(Self(Some(matcher.no(exceptions.join(",")).build())))
+        Ok(Self(Some(matcher.no(exceptions.join(",")).build_lossy())))
     }
 
     /// The proxy for a request to `uri`; `None` if it goes directly.
@@ -63,7 +63,7 @@ pub fn is_metadata_service(uri: &Uri) -> bool {
 
 /// The library ignores an address that it cannot parse, so that requests would bypass the proxy without a word.
 fn is_proxy(address: &str) -> bool {
-    let parsed = Matcher::builder().http(address).build().intercept(&Uri::from_static("http://server"));
+    let parsed = Matcher::builder().http(address).build_lossy().intercept(&Uri::from_static("http://server"));
     parsed.is_some_and(|proxy| Server::of(proxy.uri()).is_some())
 }
 

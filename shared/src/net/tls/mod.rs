@@ -58,6 +58,7 @@ fn certified(certificates: &[u8], key: &[u8]) -> Result<CertifiedKey, String> {
     CertifiedKey::from_der(chain, key, &provider()).map_err(|error| error.to_string())
 }
 
+#[expect(deprecated, reason = "ring is the only provider; see deny.toml")]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

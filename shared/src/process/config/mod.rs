@@ -109,7 +109,7 @@ where
     let defaults = table_of(&T::default())?;
     let file = file.map(|(name, text)| Ok((name, parse_file(name, text)?))).transpose()?;
     let (figment, config) = extract::<T>(&defaults, file, prefix, environment)?;
-    let settings = figment.find_value("").map_err(explain)?.into_dict().unwrap_or_default();
+    let settings = figment.find_value("").map_err(|error| explain(&error, None))?.into_dict().unwrap_or_default();
     paths::check_table("", &settings).and_then(|()| config.validate()).map_err(|error| with_origin(error, &figment))?;
     Ok(config)
 }
@@ -134,7 +134,7 @@ fn extract<T: DeserializeOwned + Validate>(
             Err(error) if drop_reading(&mut variables, &error.path) => {}
             Err(error) => {
                 let limits = limits_of::<T>(&figment, &error);
-                let mut error = explain(*error);
+                let mut error = explain(&error, origin_at(&figment, &error.path));
                 if let (Error::NotAllowed { allowed, .. }, Some(limits)) = (&mut error, limits) {
                     *allowed = limits;
                 }
@@ -146,12 +146,14 @@ fn extract<T: DeserializeOwned + Validate>(
 
 /// Reads the merged sources as `T`. `Figment::extract` also supports the library's own special types, and for that it compiles
 /// every table's visitor several times.
-fn read_as<T: DeserializeOwned>(figment: &Figment) -> Result<T, Box<figment::Error>> {
-    let merged = figment.find_value("")?;
-    T::deserialize(&merged).map_err(|mut error| {
-        error.metadata = figment.get_metadata(deepest_value(&merged, &error.path).tag()).cloned();
-        Box::new(error)
-    })
+fn read_as<T: DeserializeOwned>(figment: &Figment) -> Result<T, figment::Error> {
+    T::deserialize(&figment.find_value("")?)
+}
+
+/// Names the source of the value at `path`.
+fn origin_at(figment: &Figment, path: &[String]) -> Option<String> {
+    let merged = figment.find_value("").ok()?;
+    figment.get_metadata(deepest_value(&merged, path).tag()).and_then(origin_of)
 }
 
 /// Follows `path` through the tables. It stops at a list, because all items of a list come from one source.
@@ -250,7 +252,7 @@ fn table_of(config: &impl Serialize) -> Result<Dict, Error> {
     match Value::serialize(config) {
         Ok(Value::Dict(_, table)) => Ok(table),
         Ok(_) => Err(Error::Other { key: "defaults".into(), detail: "are not a table".into(), origin: None }),
-        Err(error) => Err(explain(error)),
+        Err(error) => Err(explain(&error, None)),
     }
 }
 
@@ -390,11 +392,10 @@ fn has_secret(table: &Dict) -> bool {
     })
 }
 
-fn explain(error: figment::Error) -> Error {
+fn explain(error: &figment::Error, origin: Option<String>) -> Error {
     let key = error.path.join(".");
     let is_secret = error.path.iter().any(|part| is_hidden(part));
-    let origin = error.metadata.as_ref().and_then(origin_of);
-    match error.kind {
+    match error.kind.clone() {
         Kind::InvalidType(value, allowed) | Kind::InvalidValue(value, allowed) => {
             let value = if is_secret { "the value, which is not shown,".to_owned() } else { plain(value) };
             Error::NotAllowed { key, value, allowed: in_words(allowed), origin }
@@ -450,7 +451,7 @@ fn quoted(names: &[&str]) -> String {
 fn with_origin(mut error: Error, figment: &Figment) -> Error {
     match &mut error {
         Error::NotAllowed { key, origin: origin @ None, .. } => {
-            *origin = figment.find_metadata(key).and_then(origin_of);
+            *origin = figment.find_metadata(key.as_str()).and_then(origin_of);
         }
         Error::Several(errors) => {
             let told = std::mem::take(errors).into_iter().map(|error| with_origin(error, figment));

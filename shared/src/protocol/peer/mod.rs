@@ -77,6 +77,7 @@ pub mod server;
 mod tests;
 mod version;
 
+use std::convert::Infallible;
 use std::fmt;
 
 use bytes::{Bytes, BytesMut};
@@ -148,20 +149,22 @@ const HANDSHAKE_TRIPS: u32 = 4;
 /// Initial capacity for a message. Most fit; for larger ones the buffer grows.
 const MESSAGE_BYTES_TYPICAL: usize = 256;
 
+pub type EncodeError = postcard::SerializerError<Infallible, Infallible>;
+pub type DecodeError = postcard::DeserializerError<postcard::UnexpectedEnd, Infallible>;
+
 /// Encodes a message with postcard, as the payload of a call, a reply or a push.
-pub fn encode<T: Serialize + ?Sized>(message: &T) -> Result<Bytes, postcard::Error> {
+pub fn encode<T: Serialize + ?Sized>(message: &T) -> Result<Bytes, EncodeError> {
     encode_with_capacity(message, MESSAGE_BYTES_TYPICAL)
 }
 
 /// Like [`encode`], for a message whose approximate size is known, such as one with a large body.
-pub fn encode_with_capacity<T: Serialize + ?Sized>(message: &T, capacity: usize) -> Result<Bytes, postcard::Error> {
+pub fn encode_with_capacity<T: Serialize + ?Sized>(message: &T, capacity: usize) -> Result<Bytes, EncodeError> {
     postcard::serialize_with_flavor(message, Growing(BytesMut::with_capacity(capacity)))
 }
 
 /// Decodes a whole payload. Text and byte slices of the message borrow from it.
-pub fn decode<'a, T: Deserialize<'a>>(payload: &'a [u8]) -> Result<T, postcard::Error> {
-    let (message, rest) = postcard::take_from_bytes(payload)?;
-    if rest.is_empty() { Ok(message) } else { Err(postcard::Error::DeserializeBadEncoding) }
+pub fn decode<'a, T: Deserialize<'a>>(payload: &'a [u8]) -> Result<T, DecodeError> {
+    postcard::from_bytes_exact(payload)
 }
 
 /// Output of postcard. Takes whole slices at once, and becomes `Bytes` without a copy.
@@ -169,18 +172,20 @@ struct Growing(BytesMut);
 
 impl postcard::ser_flavors::Flavor for Growing {
     type Output = Bytes;
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
-    fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, data: &[u8]) -> Result<(), Infallible> {
         self.0.extend_from_slice(data);
         Ok(())
     }
 
-    fn try_push(&mut self, data: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, data: u8) -> Result<(), Infallible> {
         self.0.extend_from_slice(&[data]);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<Bytes> {
+    fn finalize(self) -> Result<Bytes, Infallible> {
         Ok(self.0.freeze())
     }
 }

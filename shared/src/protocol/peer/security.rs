@@ -196,7 +196,7 @@ impl Config {
     /// Refuses nodes on other machines that need not authenticate, unless `allow_insecure` permits them.
     pub fn check_reach(&self, key: &str, addresses: &[String]) -> Result<(), config::Error> {
         let elsewhere = addresses.iter().find(|address| !config::is_loopback(address));
-        let named = elsewhere.map(|address| format!("{key} ({address})")).unwrap_or_default();
+        let named = elsewhere.map_or_default(|address| format!("{key} ({address})"));
         self.check_open(elsewhere.is_none(), &named, "that whoever answers there is a node")
     }
 

@@ -84,7 +84,7 @@ impl BitOr for Parts {
 impl Status {
     /// Encodes the answer to a request for the status, which is the same for gateways and nodes.
     pub fn encode(mut self) -> Option<Bytes> {
-        let replicas = self.report.as_mut().map(|report| std::mem::take(&mut report.replicas)).unwrap_or_default();
+        let replicas = self.report.as_mut().map_or_default(|report| std::mem::take(&mut report.replicas));
         peer::encode(&(serde_json::to_string(&self).ok()?, replicas)).ok()
     }
 

@@ -26,7 +26,7 @@ impl Bounds {
         let Some((period, next)) = time::period(&bound) else { return Ok(()) };
 
         let (name, written) = (field.name(), operator.as_str());
-        let other = next.map(|next| format!("{name}:{exact}:{next} to {opposite}, or ")).unwrap_or_default();
+        let other = next.map_or_default(|next| format!("{name}:{exact}:{next} to {opposite}, or "));
         self.report(format!(
             "{name}:{written}:{bound} {effect} that {period}, because a bare {period} means its beginning in UTC; write \
              {other}{name}:{exact}:{bound} for the same result"

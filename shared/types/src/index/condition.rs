@@ -164,7 +164,7 @@ impl Condition {
             Operator::Le => (vec![first], above(value)),
             Operator::Gt => (above(value), vec![last]),
             Operator::Ge => (value.to_vec(), vec![last]),
-            Operator::Prefix => self.value.as_prefix().map(|start| (start.to_vec(), above(start))).unwrap_or_default(),
+            Operator::Prefix => self.value.as_prefix().map_or_default(|start| (start.to_vec(), above(start))),
             Operator::Has | Operator::Search => (vec![first], vec![last]),
         };
         let words = self.operator.folding().map(|it| Words::new(&self.value.whole_text().unwrap_or_default(), it));

@@ -114,7 +114,7 @@ fn open(json: &RawValue, text: &Bytes, prefix: Option<&Prefix>) -> Result<Reques
         return Err(reserved(&BERTH_SESSION));
     }
 
-    let body = members.body.map(|body| text.slice_ref(body.get().as_bytes())).unwrap_or_default();
+    let body = members.body.map_or_default(|body| text.slice_ref(body.get().as_bytes()));
     let mut request = Request::new(Full::new(body));
     (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, uri, headers);
     Ok(request)

@@ -32,7 +32,7 @@ impl Effect {
             ("DELETE", Ok(Resource::Entity(key))) => Self::Command(key),
             ("POST", Ok(Resource::Listing(kind))) => {
                 let parameters = request.path.split_once('?').map(|(_, parameters)| parameters);
-                let prefix = query_string::creation(parameters).map(|(_, prefix, _)| prefix).unwrap_or_default();
+                let prefix = query_string::creation(parameters).map_or_default(|(_, prefix, _)| prefix);
                 let root_id = key::parent_kind(&kind).and(prefix.split_once('/')).map(|(root_id, _)| root_id);
                 let family = root_id.and_then(|id| EntityKey::new(key::root_kind(&kind), id).ok());
                 Self::Creation(kind.to_string(), family)

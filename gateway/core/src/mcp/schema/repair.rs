@@ -217,5 +217,5 @@ fn members(json: &str) -> Vec<(String, &str)> {
         }
     }
 
-    serde_json::from_str::<Members<'_>>(json).map(|members| members.0).unwrap_or_default()
+    serde_json::from_str::<Members<'_>>(json).map_or_default(|members| members.0)
 }

@@ -121,7 +121,7 @@ impl<N: Nodes> Task<N> {
         if !is_taken {
             room.outbox.repeat_all();
         }
-        let refusals = refusals.map(|refusals| room.outbox.judged(signals, refusals)).unwrap_or_default();
+        let refusals = refusals.map_or_default(|refusals| room.outbox.judged(signals, refusals));
         if !refusals.is_empty() {
             room.refuse(&refusals);
             self.shared.has_news.send_replace(());

@@ -45,7 +45,7 @@ impl Journal {
     }
 
     pub(super) fn append(&mut self, shard: usize, index: u64, records: &[u8]) -> Result<()> {
-        postcard::to_io(&(shard, index, crc32c::crc32c(records), records.len()), &mut self.bytes)?;
+        postcard::to_extend(&(shard, index, crc32c::crc32c(records), records.len()), &mut self.bytes)?;
         self.bytes.extend_from_slice(records);
         self.positions.push((shard, index));
         Ok(())

@@ -85,7 +85,7 @@ impl Shard {
         self.json.clear();
         serde_json::to_writer(&mut self.json, &add)?;
         let record = Record { entity, key, version: counter.decided_version, event: &self.json };
-        postcard::to_io(&record, &mut self.next_entry.records)?;
+        postcard::to_extend(&record, &mut self.next_entry.records)?;
         self.next_entry.requests.push(request);
         Ok(())
     }

@@ -157,7 +157,7 @@ impl<'a> Generator<'a> {
         {
             return listed;
         }
-        let prefix = listed.parent().map(|parent| format!("{}/", parent.id())).unwrap_or_default();
+        let prefix = listed.parent().map_or_default(|parent| format!("{}/", parent.id()));
         let mut numbered =
             (1..=self.used.len()).flat_map(|number| EntityKey::new(&sent.kind, &format!("{prefix}{number}")));
         numbered.find(|key| !self.used.contains(key)).unwrap_or(listed)
@@ -256,7 +256,7 @@ impl<'a> Generator<'a> {
         let (sent, listed) = (*sent, self.random.pick(entities)?.clone());
         let to = self.receiver(sent, listed);
         let (name, caller) = (sent.name.clone(), self.caller(&to));
-        let own = subject.state(&to).map(|state| leaves(&state)).unwrap_or_default();
+        let own = subject.state(&to).map_or_default(|state| leaves(&state));
         let example = self.random.pick(&sent.examples);
         if let Some((body, order)) = example.filter(|_| self.random.chance(50)).cloned() {
             return Some(Step::Command { to, caller, name, body, order, copies: Vec::new() });

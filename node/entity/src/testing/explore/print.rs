@@ -67,7 +67,7 @@ pub(super) fn instructions(run: &Run, is_world: bool) -> String {
     let code: String = lines.iter().map(|line| format!("\n    {line}")).collect();
     let imports = IMPORTS.iter().filter(|(_, sign)| code.contains(sign)).map(|(path, _)| format!(" use {path};"));
     let imports = Some(imports.collect::<String>()).filter(|imports| !imports.is_empty());
-    let imports = imports.map(|imports| format!("\n\nThey need:{imports}")).unwrap_or_default();
+    let imports = imports.map_or_default(|imports| format!("\n\nThey need:{imports}"));
     format!("To repeat them, put these lines in place of `.run();`\n{code}{imports}\n")
 }
 

@@ -282,7 +282,7 @@ pub(in crate::executor) fn discard(
             Sending { from: &receiver, version: 0, incarnation, time_micros, handled, source: None, part, trace };
         sending.answer(Err(code), invalid)
     });
-    (queued.internal().map(|internal| internal.settled_with(told)).unwrap_or_default(), time_micros)
+    (queued.internal().map_or_default(|internal| internal.settled_with(told)), time_micros)
 }
 
 /// True if a message may be stored in this shard. Only then does an erasure cost a row.

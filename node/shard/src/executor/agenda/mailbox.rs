@@ -257,7 +257,7 @@ impl InternalMailbox {
         let if_exists = envelope.is_some_and(|envelope| envelope.if_exists);
         let command = Command {
             precondition: if if_exists { Precondition::Exists } else { Precondition::None },
-            principal: envelope.map(|envelope| format!("entity:{}", envelope.from)).unwrap_or_default(),
+            principal: envelope.map_or_default(|envelope| format!("entity:{}", envelope.from)),
             internal: Some(Box::new(internal)),
             ..Command::without_client(key, kind, action, id, deadline, answer)
         };

@@ -45,7 +45,7 @@ impl Kin<'_> {
 /// Returns the fate of a command that has missed the applied tombstone with this version.
 pub(in crate::executor) async fn read_tombstone(shard: &Shard, key: EntityKey, version: Version) -> Undecided {
     let events = match shard.events_within(&key, version.saturating_sub(1), 1, 0).await {
-        Ok(page) => page.map(|page| page.events).unwrap_or_default(),
+        Ok(page) => page.map_or_default(|page| page.events),
         Err(error) => {
             tracing::error!(shard = %shard.id(), %error, "cannot read the store");
             return Undecided::Failed(Code::Unavailable, "the node cannot read its store");

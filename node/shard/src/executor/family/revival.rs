@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use berth_node_entity::Message;
 use berth_node_entity::erased::{self, STATE_BYTES_MAX};
@@ -123,7 +123,7 @@ impl Kin<'_> {
             return Ok(Verdict::refused(view, Status::VersionMismatch, "the kind's code was replaced", ""));
         }
 
-        let events = smallvec![EventBody { event_type: SUMMARY.into(), data: revival.json.clone() }];
+        let events = SmallVec::from([EventBody { event_type: SUMMARY.into(), data: revival.json.clone() }]);
         let (state, json) = (revival.state.clone(), Some(revival.json.clone()));
         Ok(Verdict { events, state, json, deleted: false, ..unchanged })
     }

@@ -208,7 +208,7 @@ pub(in crate::executor) async fn replay(
         let count = SLICE_EVENTS.min(usize::try_from(version - folded).unwrap_or(usize::MAX));
         let page = shard.events_within(&key, folded, count, SLICE_BYTES).await;
         let page = page.inspect_err(|error| tracing::error!(%error, "cannot read the store")).ok().flatten();
-        let mut stored = page.map(|page| page.events).unwrap_or_default();
+        let mut stored = page.map_or_default(|page| page.events);
         // A history that begins late has fewer events up to that version.
         stored.retain(|event| event.version <= version);
         let Some(last) = stored.last() else { return Ok(None) };

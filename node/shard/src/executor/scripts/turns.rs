@@ -155,7 +155,7 @@ impl Turns {
     /// The slow work that a new command of this entity's family would wait for, without the slowest command. `None` if it is a quick one.
     /// The workers share the work of all families, but the family's own commands run one after another.
     pub(in crate::executor) fn work_before(&self, key: &EntityKey, script: &Script) -> Option<Duration> {
-        let own = self.families.get(&*root(key)).map(|family| family.slow.as_slice()).unwrap_or_default();
+        let own = self.families.get(&*root(key)).map_or_default(|family| family.slow.as_slice());
         if own.is_empty() && script.estimate.is_none() {
             return None;
         }

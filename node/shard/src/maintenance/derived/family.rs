@@ -45,7 +45,7 @@ pub(crate) async fn build_family(
         return begin_early(shard, family.kind, current, entities_max).await.map(|()| false);
     }
     let Current { generation, declared, hashes, .. } = current;
-    let after = build.done.clone().filter(|(of, _)| *of == generation).map(|(_, id)| id).unwrap_or_default();
+    let after = build.done.clone().filter(|(of, _)| *of == generation).map_or_default(|(_, id)| id);
     let store = shard.store.clone();
     shard.blocking(move || store.check_room(Purpose::Growth)).await?;
     let span = Span { kind: family.kind.to_owned(), prefix: family.prefix() };
@@ -69,7 +69,7 @@ pub(crate) async fn unindexed(
     after: Option<String>,
     limit: usize,
 ) -> Result<Vec<EntityKey>, store::Error> {
-    let hashes = current_indexes(shard, family).map(|current| current.hashes).unwrap_or_default();
+    let hashes = current_indexes(shard, family).map_or_default(|current| current.hashes);
     let (viewer, family) = (shard.viewer(), family.clone());
     shard.blocking(move || scan_unindexed(&viewer.view()?, &family, &hashes, after, limit)).await
 }

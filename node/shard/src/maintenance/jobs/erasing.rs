@@ -94,7 +94,7 @@ impl Erasures {
         if needs_causes {
             for erasure in erasures.values_mut() {
                 match self.owner.shard.last_erasure(&erasure.entity).await {
-                    Ok(stored) => erasure.cause = stored.map(|stored| stored.cause).unwrap_or_default(),
+                    Ok(stored) => erasure.cause = stored.map_or_default(|stored| stored.cause),
                     Err(error) => {
                         tracing::warn!(shard = %self.owner.shard.id(), %error, "cannot read an erasure; it is tried again");
                         return false;

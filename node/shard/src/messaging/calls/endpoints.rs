@@ -248,7 +248,7 @@ impl Endpoint {
     pub fn last_failure(&self) -> Option<(u64, String)> {
         let state = self.state.lock();
         let (micros, cause) = state.last_failure.as_ref()?;
-        let quote = state.reason.upgrade().map(|reason| format!("{QUOTE}{reason}")).unwrap_or_default();
+        let quote = state.reason.upgrade().map_or_default(|reason| format!("{QUOTE}{reason}"));
         Some((*micros, format!("{cause}{quote}")))
     }
 

@@ -129,7 +129,7 @@ impl Courier<'_> {
         loop {
             self.sleep(WATCH_INTERVAL).await;
             loop {
-                let last = self.progress.lock().get(&to).map(|progress| progress.arrived.last).unwrap_or_default();
+                let last = self.progress.lock().get(&to).map_or_default(|progress| progress.arrived.last);
                 let counted = {
                     let mut machine = self.relay.shard.machine();
                     let pending = machine.agenda.pending.entry(to).or_default();

@@ -428,7 +428,7 @@ impl Scan {
 fn events(view: &View, key: &EntityKey, first: Version, last: Version) -> Result<Vec<StoredEvent>, store::Error> {
     let count = (last + 1).saturating_sub(first) as usize;
     let page = view.store().events(key, first.saturating_sub(1), count, usize::MAX)?;
-    let mut events = page.map(|page| page.events).unwrap_or_default();
+    let mut events = page.map_or_default(|page| page.events);
     events.retain(|event| event.version <= last);
     Ok(events)
 }

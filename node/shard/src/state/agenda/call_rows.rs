@@ -81,7 +81,7 @@ impl Sending<'_> {
     }
 
     fn call_row(&self, call: &Call, place: u32, flags: u32, present_micros: u64) -> Option<AgendaChange> {
-        let command = call.answer.as_ref().map(|(command, _)| command.clone()).unwrap_or_default();
+        let command = call.answer.as_ref().map_or_default(|(command, _)| command.clone());
         let request = Request {
             method: call.method.clone(),
             target: call.target(),

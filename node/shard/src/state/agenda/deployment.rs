@@ -38,7 +38,7 @@ pub fn deployment_row(encoded: Bytes) -> AgendaChange {
 
 /// The lowest id if the row cannot be read.
 pub fn deployment_id(row: &[u8]) -> DeploymentId {
-    Deployment::stamp_of(row).map(|(number, time_micros)| DeploymentId { time_micros, number }).unwrap_or_default()
+    Deployment::stamp_of(row).map_or_default(|(number, time_micros)| DeploymentId { time_micros, number })
 }
 
 impl MigrationMark {

@@ -68,19 +68,19 @@ impl SimulatedDisk {
 
 impl Storage for OpenFile {
     fn length(&self) -> io::Result<u64> {
-        StorageBackend::len(self)
+        Ok(StorageBackend::len(self)?)
     }
 
     fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        StorageBackend::read(self, offset, out)
+        Ok(StorageBackend::read(self, offset, out)?)
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        StorageBackend::write(self, offset, bytes)
+        Ok(StorageBackend::write(self, offset, bytes)?)
     }
 
     fn sync(&self) -> io::Result<()> {
-        StorageBackend::sync_data(self)
+        Ok(StorageBackend::sync_data(self)?)
     }
 }
 

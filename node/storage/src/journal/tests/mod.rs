@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use berth_shared::ids::ReplicaId;
 use berth_shared::key::EntityKey;
@@ -50,7 +50,10 @@ fn batch(term: u64, index: u64) -> Entry {
         agenda: None,
         time_micros: index,
         outcome: Outcome { status: Status::Accepted, reply: Bytes::from_static(b"1"), reason: Bytes::new() },
-        events: smallvec![EventBody { event_type: Bytes::from_static(b"added"), data: Bytes::from_static(b"{}") }],
+        events: SmallVec::from([EventBody {
+            event_type: Bytes::from_static(b"added"),
+            data: Bytes::from_static(b"{}"),
+        }]),
         is_joined: false,
     };
     Entry { log_id: log_id(term, index), payload: Payload::Batch(Arc::new(Batch::new(term, vec![record]))) }

@@ -11,6 +11,7 @@
 //!
 //! A copy never takes the disk's reserve: it is given up as soon as it comes near.
 
+use redb::ReadableTable;
 use std::io;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -281,7 +282,7 @@ fn append_rows(
         let mut to = transaction.open_table(table.definition()).map_err(redb::Error::from)?;
         // A cursor takes no search per row, and fills each page.
         let mut cursor = to.lower_bound_mut(Bound::Included(start))?;
-        for row in from.range::<&[u8]>(start..)? {
+        for row in from.range(start..)? {
             let (key, row) = row?;
             if bytes_left == 0 {
                 cursor.close()?;

@@ -56,7 +56,7 @@ impl ExpiredKeys {
 pub(in crate::store) fn may_have_expired(transaction: &ReadTransaction, keys: &ExpiredKeys) -> Result<bool, Error> {
     let open = |table: Table| transaction.open_table(table.definition()).map_err(redb::Error::from);
     let Range { start, end } = keys.range(&open(Table::Segment)?)?;
-    Ok(open(Table::Key)?.range::<&[u8]>(start.as_slice()..end.as_slice())?.next().transpose()?.is_some())
+    Ok(open(Table::Key)?.range(start.as_slice()..end.as_slice())?.next().transpose()?.is_some())
 }
 
 /// Deletes some of these keys, in one transaction without an fsync that reads about `bytes_max`. Those of other shards expire
@@ -72,7 +72,7 @@ pub(in crate::store) fn clear_expired(
         let open = |table: Table| transaction.open_table(table.definition()).map_err(redb::Error::from);
         let (Range { start, end }, mut table) = (keys.range(&open(Table::Segment)?)?, open(Table::Key)?);
         let (mut expired, mut foreign, mut bytes) = (0, 0, 0);
-        for row in table.range::<&[u8]>(start.as_slice()..end.as_slice())? {
+        for row in table.range(start.as_slice()..end.as_slice())? {
             let (key, row) = row?;
             let own = &key.value()[GENERATION_BYTES..];
             if expired == ROWS_MAX || foreign == FOREIGN_ROWS_MAX || bytes >= bytes_max {
@@ -88,7 +88,7 @@ pub(in crate::store) fn clear_expired(
         }
         // One pass over a range rewrites each page once, which costs a fraction of removing its rows one by one.
         let end = next.as_deref().map_or(end, |next| keys.place.entities().key(next));
-        table.retain_in::<&[u8], _>(start.as_slice()..end.as_slice(), |key, row| {
+        table.retain_in(start.as_slice()..end.as_slice(), |key, row| {
             let stays = foreign > 0 && keys.place.is_foreign(Table::Key, &key[GENERATION_BYTES..]);
             if !stays {
                 touched::note(Table::Key.name(), key, None);
@@ -109,7 +109,7 @@ fn segments(table: &impl ReadableTable<Bytes, Bytes>, prefix: Prefix) -> Result<
         Segment::decode(&key[GENERATION_BYTES..], layout::decode_plain(Table::Segment, key, row)?)
     };
     let mut segments = Vec::new();
-    for row in table.range::<&[u8]>(start.as_slice()..end.as_slice())? {
+    for row in table.range(start.as_slice()..end.as_slice())? {
         let (key, row) = row?;
         let segment = decode(key.value(), row.value());
         segments.push(segment.map_err(|error| Error::damaged(Table::Segment.name(), key.value(), error))?.id);

@@ -1,6 +1,7 @@
 //! Measures one shard by reading all its rows, in steps that each hold a transaction only briefly. So the result is not that of one
 //! moment, and lacks the changes that are not in the file yet. Blocking; changes nothing.
 
+use redb::ReadableTable;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -56,7 +57,7 @@ impl Store {
         let mut read = 0;
         while let Some((table, keys)) = measuring.rest.pop() {
             let rows = view.transaction.open_table(table.definition()).map_err(redb::Error::from)?;
-            for row in rows.range::<&[u8]>(keys.start.as_slice()..keys.end.as_slice())? {
+            for row in rows.range(keys.start.as_slice()..keys.end.as_slice())? {
                 let (key, row) = row?;
                 let (key, row) = (key.value(), row.value());
                 measuring.count(table, key, row)?;

@@ -176,7 +176,7 @@ impl Step {
     /// Returns true if no row of the range is left.
     fn remove(&mut self, table: &mut Opened<'_>, keys: &Range<Vec<u8>>) -> Result<bool, Error> {
         let (mut old, mut is_all) = (Vec::new(), true);
-        for row in table.range::<&[u8]>(keys.start.as_slice()..keys.end.as_slice())? {
+        for row in table.range(keys.start.as_slice()..keys.end.as_slice())? {
             if self.bytes_left == 0 {
                 is_all = false;
                 break;
@@ -205,7 +205,7 @@ impl Step {
             let [start, end] = [0, 1].map(|after_name| [prefix, &segment, name, &[after_name]].concat());
             let (start, mut blanked) = (start.max(from), Vec::new());
             mark.from = [&segment[..], last].concat();
-            for row in keys.range::<&[u8]>(start.as_slice()..end.as_slice())? {
+            for row in keys.range(start.as_slice()..end.as_slice())? {
                 let (key, row) = row?;
                 if self.bytes_left == 0 {
                     mark.from = key.value()[GENERATION_BYTES..].to_vec();
@@ -222,7 +222,7 @@ impl Step {
 }
 
 fn first_key(table: &Opened<'_>, start: &[u8], end: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-    Ok(table.range::<&[u8]>(start..end)?.next().transpose()?.map(|(key, _)| key.value().to_vec()))
+    Ok(table.range(start..end)?.next().transpose()?.map(|(key, _)| key.value().to_vec()))
 }
 
 #[cfg(test)]

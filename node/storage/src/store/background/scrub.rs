@@ -3,6 +3,7 @@
 //! A pass first goes through the file by offset. It drops each slice from the system's cache, and verifies the pages that the engine
 //! may have in its own. It then reads all rows, which fetches the other pages in use from the disk.
 
+use redb::ReadableTable;
 use serde::{Deserialize, Serialize};
 
 use crate::store::file::File;
@@ -55,7 +56,7 @@ impl Store {
             let from = if table as u8 == first_table { first_key } else { &[] };
             // A deleted head keeps the checksum that it had among the others.
             let sealed_as = if table == Table::Deleted { Table::Entity } else { table };
-            for row in reading.open_table(table.definition()).map_err(redb::Error::from)?.range::<&[u8]>(from..)? {
+            for row in reading.open_table(table.definition()).map_err(redb::Error::from)?.range(from..)? {
                 let (key, row) = row?;
                 let (key, row) = (key.value(), row.value());
                 if bytes >= ROW_SLICE_BYTES {

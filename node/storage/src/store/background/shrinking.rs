@@ -71,7 +71,7 @@ impl Shared {
             before,
             "free pages of the store have filled the disk, so reads and writes wait while its file is shortened"
         );
-        match file.database.compact() {
+        match file.database.compact(redb::CompactionMode::Balanced) {
             Ok(_) => {}
             Err(CompactionError::TransactionInProgress) => return Ok(()),
             Err(error) => return Err(redb::Error::from(error).into()),

@@ -122,7 +122,7 @@ impl Sweep<'_> {
         let mut owners = IndexOwners::new(self.prefix);
         let (mut start, end) = (self.prefix.key(from), self.prefix.end());
         'seek: loop {
-            for row in opened.range::<&[u8]>(start.as_slice()..end.as_slice())? {
+            for row in opened.range(start.as_slice()..end.as_slice())? {
                 let (whole, row) = row?;
                 let key = &whole.value()[GENERATION_BYTES..];
                 if self.rows >= READ_ROWS_MAX || self.bytes >= self.bytes_max {

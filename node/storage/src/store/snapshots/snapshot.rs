@@ -4,10 +4,11 @@
 //! The halves of a split share a prefix, under which their entities alternate. A half's snapshot passes over the small rows of its
 //! siblings, but looks up the states and events of its own entities, so that it does not read their pages.
 
+use redb::ReadableTable;
 use std::fmt;
 
 use bytes::Bytes;
-use redb::{AccessGuard, Range, ReadOnlyTable};
+use redb::{OwnedAccessGuard, OwnedRange, ReadOnlyTable};
 
 use berth_shared::ids::{ShardId, Version};
 use berth_shared::seam::Spawner;
@@ -232,7 +233,7 @@ impl Source {
 
         let begins = RemovalMark::read(&self.removals, &key)?.events_before;
         let [first, last] = [next_event.max(begins), Version::MAX].map(|version| layout::events_key(&key, version));
-        for row in self.events.range::<&[u8]>(first.as_slice()..=last.as_slice())? {
+        for row in self.events.range(first.as_slice()..=last.as_slice())? {
             let (key, row) = row?;
             if !add(chunk, cursor, (Table::Events, key.value(), row.value()))? {
                 return Ok(false);
@@ -342,17 +343,17 @@ fn entity_of(table: Table, key: &[u8]) -> Result<Option<&[u8]>, Error> {
     }
 }
 
-type Guard = AccessGuard<'static, file::Bytes>;
+type Guard = OwnedAccessGuard<file::Bytes>;
 
 /// Iterator over a table's rows that can peek at the next one.
 struct Walk {
-    rest: std::iter::Flatten<std::vec::IntoIter<Range<'static, file::Bytes, file::Bytes>>>,
+    rest: std::iter::Flatten<std::vec::IntoIter<OwnedRange<file::Bytes, file::Bytes>>>,
     row: Option<(Guard, Guard)>,
 }
 
 impl Walk {
     fn over(table: &Opened, ranges: &Ranges) -> Result<Self, Error> {
-        let ranges = ranges.iter().map(|range| table.range::<&[u8]>(range.start.as_slice()..range.end.as_slice()));
+        let ranges = ranges.iter().map(|range| table.range_owned(range.start.as_slice()..range.end.as_slice()));
         let mut walk = Self { rest: ranges.collect::<Result<Vec<_>, _>>()?.into_iter().flatten(), row: None };
         walk.advance()?;
         Ok(walk)
