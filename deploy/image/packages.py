@@ -69,7 +69,7 @@ def npm(program: Program, content: bytes, version: str) -> dict[str, bytes]:
     processor = NPM_PROCESSORS[program.architecture]
     # Yarn would keep the program in an archive, where it cannot run.
     platform = {"os": [program.system], "cpu": [processor], "preferUnplugged": True}
-    launcher: dict[str, object] = {"type": "module", "bin": {"berth": "bin/berth.js"}, "engines": {"node": ">=20"}}
+    launcher: dict[str, object] = {"type": "module", "bin": {"berth": "bin/berth.js"}, "engines": {"node": ">=26"}}
     return {
         **npm_package(f"{NAME}-{program.system}-{processor}", version, platform, "bin/berth", content),
         **npm_package(NAME, version, launcher, "bin/berth.js", (HERE / "launcher.js").read_bytes()),

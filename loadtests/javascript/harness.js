@@ -24,7 +24,7 @@ export const programs = resolve(process.env.BERTH_PROGRAMS ?? join(root, "target
 export const full = process.env.BERTH_FULL === "1";
 
 /** A body for `PUT /v1/deployment`. It has the mark of `berth deploy` but no guards, so the modules must hold no values. */
-export const deploymentOf = (modules) =>
+export const deploymentOf = (/** @type {Record<string, string>} */ modules) =>
   JSON.stringify({ modules: { ...modules, "berth.strict.js": 'import "berth/strict"; // With all guards.\n' } });
 
 /** Only a failing test waits this long. */

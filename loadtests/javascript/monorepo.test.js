@@ -10,9 +10,9 @@ import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { full, launch, openPage, programs, startBerth, until } from "./harness.js";
 
-const PNPM = ["npx", "--yes", "pnpm@9.15.9"];
-const ZOD = { zod: "4.6.7" };
-const RUNNERS = { vitest: "3.2.7", jest: "29.7.0" };
+const PNPM = ["npx", "--yes", "pnpm@12.31.0"];
+const ZOD = { zod: "4.7.4" };
+const RUNNERS = { vitest: "5.1.2", jest: "30.5.2" };
 const SAVES = full ? 10 : 2;
 
 const rules = (message) => `import * as z from "zod";

@@ -58,7 +58,5 @@ const env = {
   ...(values.tree && { BERTH_TREE: "1" }),
 };
 const filter = values.name ? [`--test-name-pattern=${values.name}`] : [];
-// Node.js 20 has WebSocket only with this flag.
-const flags = "WebSocket" in globalThis ? [] : ["--experimental-websocket"];
-const options = [...flags, "--test", "--test-concurrency=1", "--test-reporter=spec", ...filter];
+const options = ["--test", "--test-concurrency=1", "--test-reporter=spec", ...filter];
 process.exit(spawnSync(process.execPath, [...options, ...files], { cwd: folder, env, stdio: "inherit" }).status ?? 1);

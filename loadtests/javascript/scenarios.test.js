@@ -8,7 +8,7 @@ import { delimiter, join } from "node:path";
 import { after, before, test } from "node:test";
 import { programs } from "./harness.js";
 
-const PACKAGES = ["vitest@3.2.7", "@vitest/coverage-v8@3.2.7", "zod@4.6.7"];
+const PACKAGES = ["vitest@5.1.2", "@vitest/coverage-v8@5.1.2", "zod@4.7.4"];
 const FILES = {
   "shop.ts": `import { cron, kind, reject, t } from "berth";
 import * as z from "zod";

@@ -51,7 +51,7 @@ class Load:
         programs = {
             "go": [go_load, target.url, target.http2_url],
             "python": [sys.executable, str(CLIENTS / "load.py"), target.url, target.http2_url],
-            "typescript": ["node", "--experimental-websocket", str(CLIENTS / "load.mjs"), target.url],
+            "typescript": ["node", str(CLIENTS / "load.mjs"), target.url],
         }
         self.processes = [Process(name, [*words, str(PAUSE_SECONDS)], settings, place / f"{name}.log") for name, words in programs.items()]
 

@@ -34,7 +34,7 @@ def command(client: str, programs: Path, scratch: Path, shared: Path = HERE.pare
     if client == "typescript":
         return ["node", str(drivers / "driver.mjs")]
     if client == "typescript-socket":
-        return ["node", "--experimental-websocket", str(drivers / "driver.mjs"), "--socket"]
+        return ["node", str(drivers / "driver.mjs"), "--socket"]
     if client == "go":
         subprocess.run(["go", "build", "-o", scratch / "go-driver", "."], cwd=drivers / "go", check=True)
         return [str(scratch / "go-driver")]

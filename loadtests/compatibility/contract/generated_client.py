@@ -9,7 +9,7 @@ types.
 | language | generator | needs |
 | --- | --- | --- |
 | Python | openapi-python-client, from PyPI | nothing |
-| TypeScript | openapi-generator (`typescript-fetch`), from PyPI | node 20 and npm |
+| TypeScript | openapi-generator (`typescript-fetch`), from PyPI | node 26 and npm |
 | Go | openapi-generator (`go`), from PyPI | Go |
 
 BERTH_URL names a running gateway on which the tour has not run yet, for one language. Without it, each language gets a fresh
@@ -35,7 +35,7 @@ sys.path[0] = os.path.dirname(os.path.dirname(HERE))
 from harness import Local, Shape, add_programs_option  # noqa: E402
 
 PACKAGE = "berth_client"
-COMPILER = ["typescript@5.9.3", "@types/node@20.19.43"]
+COMPILER = ["typescript@7.1.2", "@types/node@26.6.13"]
 
 
 def tools() -> str:

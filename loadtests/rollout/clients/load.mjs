@@ -1,6 +1,6 @@
 // Berth's TypeScript client, over HTTP and over its socket. test_protocols.py says what it prints.
 //
-//   node --experimental-websocket load.mjs URL PAUSE_SECONDS
+//   node load.mjs URL PAUSE_SECONDS
 
 import { setTimeout as sleep } from "node:timers/promises";
 

@@ -7,7 +7,6 @@ import { until } from "../../../loadtests/javascript/harness.js";
 
 const window = new Window();
 Object.assign(globalThis, { window, document: window.document });
-globalThis.navigator ??= window.navigator;
 const { createRoot } = await import("react-dom/client");
 
 /** Mounts a component that calls `hook`. `all` has its result of every render that was committed. */

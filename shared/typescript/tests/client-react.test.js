@@ -16,7 +16,6 @@ import { until } from "../../../loadtests/javascript/harness.js";
 
 const window = new Window();
 Object.assign(globalThis, { window, document: window.document, IS_REACT_ACT_ENVIRONMENT: true });
-globalThis.navigator ??= window.navigator;
 const { createRoot, hydrateRoot } = await import("react-dom/client");
 
 const accepted = (version, state, more = {}) => () => Response.json({ version, reply: null, state, ...more });

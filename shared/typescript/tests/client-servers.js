@@ -75,7 +75,7 @@ export async function serveNetwork(gateway, roundTripMs = 0, bytesPerSecond = In
         to.write(data.subarray(at, at + size));
       }
     };
-    from.on("data", (data) => later(() => write(data)));
+    from.on("data", (/** @type {Buffer} */ data) => later(() => write(data)));
     from.on("close", () => later(() => to.destroySoon()));
     from.on("error", () => {});
   };
