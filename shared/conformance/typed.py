@@ -19,7 +19,7 @@ from pathlib import Path
 
 from clients import HERE, ROOT
 
-GO_MOD = f"module kinds\n\ngo 1.24\n\nrequire berth.invalid/berth v0.0.0\n\nreplace berth.invalid/berth => {ROOT / 'shared/go'}\n"
+GO_MOD = f"module kinds\n\ngo 1.27\n\nrequire berth.invalid/berth v0.0.0\n\nreplace berth.invalid/berth => {ROOT / 'shared/go'}\n"
 MISSPELT = "package kinds\n\nvar _ = TallyAdd{Bye: 1}\n"
 
 

@@ -1,6 +1,6 @@
 module berth.invalid/driver
 
-go 1.24
+go 1.27
 
 require berth.invalid/berth v0.0.0
 
