@@ -129,7 +129,7 @@ def test_the_dockerfile_describes_the_same_image(image, tmp_path):
         subprocess.run(making.replace("/image/", f"{tmp_path}/").split(), check=True, umask=0o022)
     copied = {}
     for owner, source, target in re.findall(r"^COPY --from=build (?:--chown=(\d+):\d+ )?/image/(\S+) (\S+)", last, re.MULTILINE):
-        for folder in (tmp_path / source).glob("**"):
+        for folder in (tmp_path / source).glob("**/"):
             copied[str(target / folder.relative_to(tmp_path / source))] = (int(owner or 0), folder.stat().st_mode & 0o7777)
 
     def unusual(folders):

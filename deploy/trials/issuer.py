@@ -20,7 +20,7 @@ def write_certificates(folder: Path, name: str, days: int = 365) -> None:
     """Writes ca.crt, unless it exists, and tls.crt and tls.key for a name such as DNS:pod or IP:10.0.0.1."""
     request = "req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
     if not (folder / "ca.crt").exists():
-        openssl(folder, f"{request} -x509 -days 3650 -subj /CN=trial-ca -keyout ca.key -out ca.crt")
+        openssl(folder, f"{request} -x509 -days 3650 -subj /CN=trial-ca -keyout ca.key -out ca.crt -addext keyUsage=keyCertSign")
     (folder / "extensions").write_text(f"subjectAltName={name}\nextendedKeyUsage=serverAuth,clientAuth\n")
     openssl(folder, f"{request} -subj /CN=trial -keyout tls.key -out tls.csr")
     openssl(folder, f"x509 -req -in tls.csr -CA ca.crt -CAkey ca.key -CAcreateserial -days {days} -extfile extensions -out tls.crt")

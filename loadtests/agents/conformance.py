@@ -2,7 +2,7 @@
 """Runs the official conformance suite of MCP against `berth`, with all that the last two protocol versions require of a server.
 
 The suite expects a server with every optional feature and with tools of fixed names. SKIPPED lists what cannot apply here; every
-other check must pass. Needs Node.js 22, and `npm ci` in this folder."""
+other check must pass. Needs Node.js 26, and `npm ci` in this folder."""
 
 import argparse
 import json

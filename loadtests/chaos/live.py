@@ -151,7 +151,6 @@ class Readers:
         loop = asyncio.get_running_loop()
         _, stream = await loop.create_connection(lambda: Stream(self, follower), *self.gateway.public)
         try:
-            # Unlike wait_for in Python 3.11, this never swallows a cancellation.
             async with asyncio.timeout(OPEN_SECONDS_MAX):
                 status = await stream.began
         except asyncio.CancelledError:

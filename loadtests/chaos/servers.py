@@ -177,7 +177,11 @@ async def proxy(port: int) -> AsyncIterator[dict[str, str]]:
 
     async with await asyncio.start_server(tunnel, HOST, 0) as server:
         address = f"{HOST}:{server.sockets[0].getsockname()[1]}"
-        yield {"HTTPS_PROXY": f"http://berth:p%40ss@{address}", "AWS_ENDPOINT_URL": f"https://{NAME}"}
+        try:
+            yield {"HTTPS_PROXY": f"http://berth:p%40ss@{address}", "AWS_ENDPOINT_URL": f"https://{NAME}"}
+        finally:
+            # The server would otherwise wait for its open tunnels.
+            server.abort_clients()
 
 
 def forget_environment() -> None:

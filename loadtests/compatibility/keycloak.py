@@ -5,7 +5,7 @@
     loadtests/compatibility/keycloak.py [--archive FILE]
 
 Users fill in Keycloak's login form, in the authorization code flow with PKCE. Tokens have the default layout, plus an audience mapper.
-Needs Java 17 or later, and Maven to download Keycloak. Ends with 0 if every check holds.
+Needs Java 25 or later, and Maven to download Keycloak. Ends with 0 if every check holds.
 """
 
 import argparse

@@ -132,7 +132,7 @@ class Mirror(Case):
         self.move_money()
 
     def connect(self) -> contextlib.closing[sqlite3.Connection]:
-        return contextlib.closing(sqlite3.connect(f"file:{self.database}?mode=rw", self.world.patience, uri=True))
+        return contextlib.closing(sqlite3.connect(f"file:{self.database}?mode=rw", timeout=self.world.patience, uri=True))
 
     def query(self, statement: str) -> list[Any]:
         try:

@@ -584,7 +584,7 @@ def test_a_reset_rebuilds_a_mirror_that_has_missed_a_deletion(cluster, programs,
 
     def rows(statement="select id from states order by id"):
         try:
-            with closing(sqlite3.connect(database, 60, isolation_level=None)) as connection:
+            with closing(sqlite3.connect(database, timeout=60, isolation_level=None)) as connection:
                 return [name for (name,) in connection.execute(statement)]
         except sqlite3.OperationalError as error:
             raise AssertionError(error) from error

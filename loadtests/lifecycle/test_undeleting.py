@@ -107,7 +107,7 @@ def mirror(cluster, programs, folder):
 
     def copy_of(kind):
         try:
-            with closing(sqlite3.connect(f"file:{database}?mode=rw", 60, uri=True)) as connection:
+            with closing(sqlite3.connect(f"file:{database}?mode=rw", timeout=60, uri=True)) as connection:
                 rows = connection.execute("select id, state from states where kind = ?", [kind])
                 return {name: json.loads(state) for name, state in rows}
         except sqlite3.OperationalError:

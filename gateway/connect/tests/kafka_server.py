@@ -1,4 +1,4 @@
-"""Apache Kafka on loopback, in KRaft mode, from the jars that Maven fetches into target/. Needs a JDK of version 17 or later, and mvn."""
+"""Apache Kafka on loopback, in KRaft mode, from the jars that Maven fetches into target/. Needs a JDK of version 25 or later, and mvn."""
 
 import base64
 import fcntl

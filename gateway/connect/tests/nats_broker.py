@@ -104,7 +104,7 @@ class Nkey:
     """A new key pair. `role` is the first letter of the public key: O for an operator, A for an account and U for a user."""
 
     def __init__(self, role: str) -> None:
-        need("pynacl==1.5.0")
+        need("pynacl==1.6.2")
         from nacl.signing import SigningKey
 
         self.key, prefix = SigningKey.generate(), (ord(role) - ord("A")) << 3

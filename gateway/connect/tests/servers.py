@@ -15,8 +15,8 @@ from support import FULL, Program, folder, is_listening, need, once_per_file, un
 
 from harness import HOST, TARGET, free_port, until
 
-PSYCOPG = "psycopg[binary]==3.2.9"
-NATS_VERSION = "v2.15.3"
+PSYCOPG = "psycopg[binary]==3.3.11"
+NATS_VERSION = "v2.15.4"
 
 
 def find(program: str, package: str, *places: str) -> str:

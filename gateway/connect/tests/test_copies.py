@@ -22,7 +22,7 @@ class Copy(unittest.TestCase):
         backup = {"BERTH_ARCHIVE__RESTORE": "latest", "BERTH_ARCHIVE__INTERVAL": "1s"}
         with (
             Berth(shards=1, node_settings={"BERTH_ARCHIVE__URL": str(archive), **backup}) as production,
-            closing(sqlite3.connect(outbox, 30, isolation_level=None)) as database,
+            closing(sqlite3.connect(outbox, timeout=30, isolation_level=None)) as database,
         ):
             database.execute("create table outbox (id integer primary key, key text, payload text, berth_number bigint unique)")
             database.execute("insert into outbox (key, payload) values ('a', '5')")

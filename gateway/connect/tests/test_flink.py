@@ -1,4 +1,4 @@
-"""The manual's recipe for Flink, as written except for its folder. Needs Java 17, `unshare` and `ip`. Flink opens a port on all addresses
+"""The manual's recipe for Flink, as written except for its folder. Needs Java 25, `unshare` and `ip`. Flink opens a port on all addresses
 whatever its settings, so it runs in a network namespace that has only loopback."""
 
 import collections
@@ -18,7 +18,7 @@ from support import FULL, Program, folder
 
 from harness import TARGET, until
 
-PACKAGE = "apache-flink==2.3.0"
+PACKAGE = "apache-flink==2.4.0"
 MANUALS_FOLDER = "/data/sales"
 SALES_MIN, KILLS = (5000, 20) if FULL else (60, 2)
 

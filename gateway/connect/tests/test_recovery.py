@@ -61,7 +61,10 @@ class Restore(unittest.TestCase):
 
     def test_lost_commands_are_noticed_and_run_again(self):
         lines, outbox, settings = self.place / "lines.ndjson", self.place / "outbox.db", self.settings
-        with Berth(shards=1, node_settings=settings) as berth, closing(sqlite3.connect(outbox, 30, isolation_level=None)) as database:
+        with (
+            Berth(shards=1, node_settings=settings) as berth,
+            closing(sqlite3.connect(outbox, timeout=30, isolation_level=None)) as database,
+        ):
             database.execute("create table outbox (id integer primary key, key text, payload text, berth_number bigint unique)")
             sources = {"file": f'files = "{lines}"', "rows": f'sqlite = "{outbox}", outbox = "outbox"'}
             flow = "[flows.{0}]\nfrom = [{{ {1} }}]\nsteps = [{{ jq = '{2}' }}]\nto = {{ commands = true }}\n"

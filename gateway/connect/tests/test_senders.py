@@ -96,7 +96,7 @@ class Senders(unittest.TestCase):
 
     @full_only
     def test_the_library_of_adyen_signs(self):
-        need("Adyen==16.0.0")
+        need("Adyen==16.1.0")
         from Adyen.util import generate_notification_sig
 
         item = ADYEN_ITEM | {"merchantReference": 'a:b\\c/"ü"', "originalReference": "17"}

@@ -369,7 +369,7 @@ class Incoming(Case):
 
     @full_only
     def test_the_library_of_svix_signs(self):
-        need("svix==2.9.1")
+        need("svix==2.12.0")
         import svix
 
         def sign(key, body):
