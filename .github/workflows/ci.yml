@@ -25,12 +25,22 @@ jobs:
           persist-credentials: false
           # Some commands run only if their files differ from main.
           fetch-depth: 0
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: "25"
       # Installs the version in rust-toolchain.toml, which is part of the cache's key.
       - run: rustup toolchain install
       - uses: Swatinem/rust-cache@v2
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache-dependency-path: shared/go/go.mod
       - uses: mamba-org/setup-micromamba@v2
       # The manual's examples run in network namespaces.
@@ -44,6 +54,12 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
       - run: rustup toolchain install
       - uses: Swatinem/rust-cache@v2
       - run: .ci/macos dev "$RUNNER_TEMP/packages"

@@ -28,6 +28,9 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - id: read
         run: |
           suites=$(loadtests/run --when "$OCCASION" --json)
@@ -47,10 +50,20 @@ jobs:
           persist-credentials: false
           # Some suites fetch from the clone, or build an earlier release.
           fetch-depth: 0
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: "25"
       - uses: mamba-org/setup-micromamba@v2
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache-dependency-path: shared/go/go.mod
       - run: rustup toolchain install
       - uses: Swatinem/rust-cache@v2

@@ -25,6 +25,9 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - name: Check that the tag, the chart and the changelog match Cargo.toml
         id: read
         run: |
@@ -61,6 +64,12 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
       - run: rustup toolchain install
       # It installs the Clang that gives QuickJS a profile.
       - uses: mamba-org/setup-micromamba@v2
@@ -121,6 +130,12 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
       - run: rustup toolchain install
       - run: .ci/macos dist out
       - name: Leave the launcher to the job for Linux
