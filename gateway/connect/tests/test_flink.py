@@ -6,7 +6,6 @@ import json
 import os
 import random
 import subprocess
-import sys
 import time
 import unittest
 from pathlib import Path
@@ -19,6 +18,8 @@ from support import FULL, Program, folder
 from harness import TARGET, until
 
 PACKAGE = "apache-flink==2.4.0"
+# Flink has no build for a Python after 3.13. `loadtests/run --install flink` installs this one.
+PYTHON = TARGET / "conda/python-for-flink/bin/python"
 MANUALS_FOLDER = "/data/sales"
 SALES_MIN, KILLS = (5000, 20) if FULL else (60, 2)
 
@@ -28,7 +29,7 @@ def flink_python():
     environment = TARGET / "flink-python"
     stamp = environment / f"{PACKAGE}.installed"
     if not stamp.exists():
-        subprocess.run([sys.executable, "-m", "venv", environment], check=True)
+        subprocess.run([PYTHON, "-m", "venv", "--clear", environment], check=True)
         subprocess.run([environment / "bin/pip", "install", "--quiet", PACKAGE], check=True)
         stamp.touch()
     return environment / "bin/python"
