@@ -10,7 +10,7 @@
 # What the programs are put on. `--build-arg BASE=gcr.io/distroless/static-debian12` brings certificates and time zones, for example.
 ARG BASE=scratch
 # That of rust-toolchain.toml.
-ARG RUST=1.95.0
+ARG RUST=1.100.1
 
 FROM rust:${RUST}-slim-bookworm AS build
 SHELL ["/bin/bash", "-o", "pipefail", "-c"]

@@ -47,17 +47,17 @@ def release(tmp_path_factory):
 @pytest.fixture(scope="module")
 def libraries(request, release):
     """The options of rustc for all libraries that the release's examples could use."""
-    folder = Path(request.config.getoption("--programs")).resolve() / "deps"
+    folder = Path(request.config.getoption("--programs")).resolve() / "build"
     names = {"berth-local"}
     for package in ("deploy/local", "node", "shared/client"):
         manifest = tomllib.loads((release / package / "Cargo.toml").read_text())
         names |= {*manifest["dependencies"], *manifest["dev-dependencies"]}
 
     # The folder may have several builds of a library. The topmost one names the hashes of those that belong to it.
-    used = max(folder.glob("libberth_local-*.rmeta"), key=os.path.getmtime).read_bytes()
-    options = [f"-Ldependency={folder}"]
+    used = max(folder.glob("*/*/out/libberth_local-*.rmeta"), key=os.path.getmtime).read_bytes()
+    options = [f"-Ldependency={output}" for output in folder.glob("*/*/out")]
     for name in sorted(name.replace("-", "_") for name in names):
-        builds = sorted(folder.glob(f"lib{name}-*.rlib"), key=os.path.getmtime, reverse=True)
+        builds = sorted(folder.glob(f"*/*/out/lib{name}-*.rlib"), key=os.path.getmtime, reverse=True)
         fitting = [build for build in builds if build.stem.rpartition("-")[2].encode() in used] or builds
         if fitting:
             # A macro's copy of a library may be named too. It has fewer features, and so is smaller.

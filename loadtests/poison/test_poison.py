@@ -240,9 +240,10 @@ def test_a_shared_process_stays_and_forgives_a_late_decision(start_cluster):
 
 def test_panic_abort_is_announced_and_named(start_cluster, programs, tmp_path):
     """Only the last crate is compiled with the setting, which takes seconds, and leaves the node to find it out at run time."""
-    libraries = Path(programs, "deps")
-    node_library = max(libraries.glob("libberth_node-*.rlib"), key=lambda path: path.stat().st_mtime)
-    options = ["--edition=2024", "-Cpanic=abort", f"-Ldependency={libraries}", f"--extern=berth_node={node_library}"]
+    libraries = Path(programs, "build")
+    node_library = max(libraries.glob("berth-node/*/out/libberth_node-*.rlib"), key=lambda path: path.stat().st_mtime)
+    options = ["--edition=2024", "-Cpanic=abort", f"--extern=berth_node={node_library}"]
+    options += [f"-Ldependency={folder}" for folder in libraries.glob("*/*/out")]
     subprocess.run(["rustc", Path(__file__).with_name("aborting.rs"), "-o", tmp_path / "aborting", *options], check=True)
 
     cluster = start_cluster(nodes=1, shards=1, node_program=str(tmp_path / "aborting"))

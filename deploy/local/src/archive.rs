@@ -225,7 +225,7 @@ pub(crate) async fn restore(
     };
     staging.commit()?;
     // A program with its own kinds has another name, and `berth` could not serve its data.
-    let program = std::env::args_os().next().map(PathBuf::from).unwrap_or_default();
+    let program = std::env::args_os().next().map_or_default(PathBuf::from);
     let program = program.file_name().unwrap_or("berth".as_ref()).display();
     let mut text = format!("Restored. Run it with: {program} --data {} --nodes {nodes}", data.display());
     if kinds.deployment.is_some() {
@@ -320,7 +320,7 @@ pub(crate) async fn verify(
         Some(key) => print_events(&store, shards[0], key)?,
         None => {
             let others = passed_over(archive, &source);
-            let last_start = source.last_start().map(|text| text + "\n").unwrap_or_default();
+            let last_start = source.last_start().map_or_default(|text| text + "\n");
             print(&format!(
                 "Cluster {}\n{last_start}{}{}{others}",
                 source.cluster(),

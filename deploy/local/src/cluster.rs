@@ -273,7 +273,7 @@ impl Cluster {
     pub(crate) fn greeting(&self, options: &Options, data: &Path, is_temporary: bool, page: Option<&str>) -> String {
         let node = &options.settings.node;
         let url = self.url(options);
-        let fragment = options.public_key().map(|key| format!("/#key={}", key.in_shell())).unwrap_or_default();
+        let fragment = options.public_key().map_or_default(|key| format!("/#key={}", key.in_shell()));
         let page = page.map(|address| format!("  page      http://{}{fragment}\n", listen::reachable(address)));
         let page = page.unwrap_or_default();
         let admin = self.admin_url(options);
@@ -282,7 +282,7 @@ impl Cluster {
         let nodes = nodes.join("\n            ");
         let lifetime = if is_temporary { " (removed at the end)" } else { "" };
         let newest = self.nodes.handles().max_by_key(|handle| handle.kinds().id);
-        let kinds = &*newest.map(app::Handle::served).unwrap_or_default();
+        let kinds = &*newest.map_or_default(app::Handle::served);
         let count = match self.nodes.count() {
             1 => "one node".to_owned(),
             count => format!("{count} nodes"),
@@ -307,8 +307,8 @@ Try:
             kinds = names(kinds, node.scripts.enabled),
             console = self.gateway.console_url(),
             docs = self.gateway.docs_url(),
-            mcp = self.gateway.mcp_url().map(|url| format!("\n  MCP       {url}")).unwrap_or_default(),
-            key = options.key.as_ref().map(|key| key.describe(data)).unwrap_or_default(),
+            mcp = self.gateway.mcp_url().map_or_default(|url| format!("\n  MCP       {url}")),
+            key = options.key.as_ref().map_or_default(|key| key.describe(data)),
             data = data.display(),
             examples = examples(kinds, &url, options.public_key()),
         )
@@ -343,7 +343,7 @@ fn names(kinds: &Registry, runs_scripts: bool) -> String {
 
 /// Commands that work with these kinds.
 fn examples(kinds: &Registry, url: &str, key: Option<&AccessKey>) -> String {
-    let header = key.map(|key| format!(" -H \"authorization: Bearer {}\"", key.in_shell())).unwrap_or_default();
+    let header = key.map_or_default(|key| format!(" -H \"authorization: Bearer {}\"", key.in_shell()));
     // A program may have its own kind named `counter`, with other commands.
     let body = r#"{"by":1}"#;
     if kinds.get("counter").is_none_or(|counter| counter.decode("add", body.as_bytes()).is_err()) {

@@ -101,7 +101,7 @@ fn with_defaults(command: clap::Command, cluster: Option<&Addresses>) -> clap::C
             "ca_file" => (ca_file, None),
             _ => return option,
         };
-        let help = format!("{} [variable: {variable}]", option.get_help().map(ToString::to_string).unwrap_or_default());
+        let help = format!("{} [variable: {variable}]", option.get_help().map_or_default(ToString::to_string));
         match value_of(variable).or(otherwise) {
             Some(value) => option.help(help).default_value(&*value.leak()),
             None => option.help(help),
@@ -139,7 +139,7 @@ fn check_paths(matches: &ArgMatches) -> Result<(), config::Error> {
 
 /// Prints the completions under the name by which the program was started, since users' programs have the same commands.
 pub(crate) fn print_completions(shell: Shell) -> anyhow::Result<()> {
-    let program = std::env::args_os().next().map(PathBuf::from).unwrap_or_default();
+    let program = std::env::args_os().next().map_or_default(PathBuf::from);
     let name = program.file_name().map_or("berth".into(), |name| name.to_string_lossy());
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut CommandLine::command(), name, &mut script);

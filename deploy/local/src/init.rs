@@ -65,7 +65,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<()> {
 fn write_rust(Arguments { folder, git, rev, .. }: &Arguments) -> anyhow::Result<()> {
     let name = package_name(folder)?;
     let quoted = |text: &str| toml_edit::Value::from(text).to_string();
-    let rev = rev.as_deref().map(|rev| format!(", rev = {}", quoted(rev))).unwrap_or_default();
+    let rev = rev.as_deref().map_or_default(|rev| format!(", rev = {}", quoted(rev)));
     let source = format!("git = {}{rev}", quoted(git.as_deref().unwrap_or(URL_UNKNOWN)));
 
     let is_taken = |file: &str| folder.join(file).symlink_metadata().is_ok();

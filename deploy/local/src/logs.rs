@@ -149,9 +149,9 @@ fn headline(report: &Report, call: Option<&Call>) -> String {
     let Report { kind, id, command, times, .. } = report;
     let time = jiff::Timestamp::from_microsecond(report.time_micros.cast_signed()).unwrap_or_default();
     let (cause, outcome) = (report.cause.as_str(), report.outcome.as_str());
-    let reason = report.reason.as_ref().map(|reason| format!(" {reason}")).unwrap_or_default();
-    let sender = report.sender.as_ref().map(|sender| format!(" from {sender}")).unwrap_or_default();
-    let trace = report.trace.as_ref().map(|trace| format!("  trace {trace}")).unwrap_or_default();
+    let reason = report.reason.as_ref().map_or_default(|reason| format!(" {reason}"));
+    let sender = report.sender.as_ref().map_or_default(|sender| format!(" from {sender}"));
+    let trace = report.trace.as_ref().map_or_default(|trace| format!("  trace {trace}"));
     let [total, wait, load, decide, commit] = [
         times.total_micros(),
         times.waiting_micros,

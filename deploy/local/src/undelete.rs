@@ -178,7 +178,7 @@ impl Port<'_> {
 }
 
 fn shown(UndeletionView { entity, deleted_at, stage, descendants, affected, .. }: &UndeletionView) -> String {
-    let when = deleted_at.as_ref().map(|time| format!(" at {time}")).unwrap_or_default();
+    let when = deleted_at.as_ref().map_or_default(|time| format!(" at {time}"));
     let mut lines = vec![match stage {
         Stage::Deleted => format!("{entity} was deleted{when}, and can return."),
         Stage::Undeleting => format!("{entity} is being undeleted."),

@@ -94,7 +94,7 @@ fn executed(replayed: bool) -> Response<'static> {
 
 /// The `code` of the problem in a status.
 fn reason(status: &Status) -> String {
-    status.get_error_details().error_info().map(|info| info.reason.clone()).unwrap_or_default()
+    status.get_error_details().error_info().map_or_default(|info| info.reason.clone())
 }
 
 #[tokio::test(start_paused = true)]

@@ -34,7 +34,7 @@ impl fmt::Display for Spread {
 
 /// The cell of a table.
 pub(crate) fn shown(spread: Option<Spread>, digits: usize) -> String {
-    spread.map(|spread| format!("{spread:.digits$}")).unwrap_or_default()
+    spread.map_or_default(|spread| format!("{spread:.digits$}"))
 }
 
 #[cfg(test)]

@@ -203,7 +203,7 @@ impl simulation::World for Entrance {
     }
 
     fn blocking_pauses(&self) -> Pauses {
-        self.0.running().map(|host| host.blocking_pauses()).unwrap_or_default()
+        self.0.running().map_or_default(|host| host.blocking_pauses())
     }
 
     fn abort(&self, message: &str) {

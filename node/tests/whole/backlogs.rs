@@ -82,7 +82,7 @@ async fn worked(cluster: &TestCluster, entity: &str) -> Value {
 async fn finding(cluster: &TestCluster, code: &str) -> String {
     let view = cluster.ask_node(0, "GET", "/v1/cluster", "").await.json();
     let found = view["findings"].as_array().unwrap().iter().find(|finding| finding["code"] == code);
-    found.map(|finding| finding["text"].to_string()).unwrap_or_default()
+    found.map_or_default(|finding| finding["text"].to_string())
 }
 
 fn oldest_seconds_of_mills(cluster: &TestCluster, work: &str) -> Option<u64> {

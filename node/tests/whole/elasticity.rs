@@ -110,7 +110,7 @@ async fn a_node_takes_no_more_replicas_at_a_time_than_it_is_told_to() {
     one_at_a_time.cluster.moves_per_node = 1;
     let third = come_as(one_at_a_time, &seams).await;
     let arriving = || {
-        let replicas = third.report().map(|report| report.replicas).unwrap_or_default();
+        let replicas = third.report().map_or_default(|report| report.replicas);
         replicas.iter().filter(|replica| !replica.voters.contains(&third.node)).count()
     };
     let (mut most, nodes) = (0, [&first, &second, &third]);

@@ -41,7 +41,7 @@ async fn start(
 /// Waits until all nodes are ready and every shard is owned by its planned owner.
 async fn until_ready(nodes: &[app::Handle], shards: u16, seams: &Seams) {
     let as_planned = |node: &app::Handle| {
-        let replicas = node.report().map(|report| report.replicas).unwrap_or_default();
+        let replicas = node.report().map_or_default(|report| report.replicas);
         let owned = replicas.into_iter().filter(|replica| replica.owns);
         owned.filter(|replica| replica.planned.as_ref().is_some_and(|planned| planned.owner == node.node)).count()
     };

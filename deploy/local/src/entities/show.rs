@@ -35,7 +35,7 @@ pub(super) fn event(event: &Event, is_json: bool) -> String {
         return line(event, history.as_deref());
     }
     let version = tag(*version, history.as_deref());
-    let by = principal.as_ref().map(|principal| format!("  by {principal}")).unwrap_or_default();
+    let by = principal.as_ref().map_or_default(|principal| format!("  by {principal}"));
     escaped(&format!("{version}  {time}  {event_type}  {data}{by}"))
 }
 

@@ -286,7 +286,7 @@ impl Pending<'_> {
     fn candidates(&self, ids: &Ids) -> Vec<Value> {
         let written = examples::candidates(self.schema, &self.tested, ids, self.texts);
         let guessed = bodies::candidates(self.schema, ids);
-        let mut rearranged = guessed.first().map(times::arrangements).unwrap_or_default();
+        let mut rearranged = guessed.first().map_or_default(times::arrangements);
         rearranged.retain(bodies::validator(self.schema));
 
         let mut distinct = Vec::new();

@@ -167,7 +167,7 @@ fn texts(document: &DocumentMut, key: &str) -> Vec<String> {
 
 /// A setting without its layout and comments, for comparisons. Null if it is missing.
 fn plain(document: &DocumentMut, key: &str) -> serde_json::Value {
-    get(document, key).map(of_item).unwrap_or_default()
+    get(document, key).map_or_default(of_item)
 }
 
 fn of_item(item: &Item) -> serde_json::Value {

@@ -69,7 +69,7 @@ pub(super) fn plan(authority: &Authority, keys: &Keys, programs: &[Program], rea
                 path.display()
             );
             let program = programs.iter().find(|program| program.path() == path);
-            Ok(program.map(|program| edit::update(document, program, &nodes, &is_machine)).unwrap_or_default())
+            Ok(program.map_or_default(|program| edit::update(document, program, &nodes, &is_machine)))
         })?;
     }
     Ok(plan)

@@ -116,7 +116,7 @@ fn title(out: &mut String, seen: &Seen, style: Style) {
     let epoch = seen.cluster.plan_epoch;
     let numbers = format!("{}, {}, plan {epoch}", counted(members, "member"), counted(shards, "shard"));
     let version = seen.cluster.version.as_ref();
-    let committed = version.map(|version| format!(", cluster version {}", version.committed)).unwrap_or_default();
+    let committed = version.map_or_default(|version| format!(", cluster version {}", version.committed));
     line(out, &format!("{}: {numbers}{committed}", style.paint(Colour::Bold, &name)));
     // Not among what the cluster waits for: operators wait for that list to be empty between the steps of an update.
     let holding = seen.findings().iter().filter(|finding| finding.is(Code::VersionHeld)).count();
@@ -340,12 +340,12 @@ fn progress(out: &mut String, seen: &Seen, style: Style) {
         member.map_or_else(|| id.clone(), |member| names::of_address(seen, &member.address))
     };
     let subject = |progress: &Progress| {
-        let target = progress.target.as_ref().map(|id| format!(" to {}", name(id))).unwrap_or_default();
+        let target = progress.target.as_ref().map_or_default(|id| format!(" to {}", name(id)));
         let node = progress.node.as_ref().map_or_else(|| "-".to_owned(), |address| names::of_address(seen, address));
         format!("{node}: {}{target}", progress.title)
     };
     let rows = all.iter().take(MOVES_MAX).map(|progress| {
-        let bar = progress.bar(style.is_terminal).map(|bar| bar + "  ").unwrap_or_default();
+        let bar = progress.bar(style.is_terminal).map_or_default(|bar| bar + "  ");
         let figures = progress.to_string();
         let figures = if progress.is_stalled() { style.paint(Colour::Yellow, &figures) } else { figures };
         [subject(progress), bar + &figures]

@@ -70,7 +70,7 @@ pub(super) async fn wait(
 async fn show(cluster: &Cluster, view: &DeploymentView, migrations: &Migrations, bar: &mut Bar) {
     let mut built = None;
     if view.shards.iter().any(|shard| shard.building) {
-        let work = cluster.get::<ClusterView>("/v1/cluster").await.map(|view| view.progress).unwrap_or_default();
+        let work = cluster.get::<ClusterView>("/v1/cluster").await.map_or_default(|view| view.progress);
         // The nodes build side by side, so the one with the most work left decides.
         built = work.into_iter().filter(|progress| progress.is(Work::Index)).max_by_key(Progress::left);
     }

@@ -35,35 +35,44 @@ const TYPOS: [[&str; 3]; 5] = [
 #[test]
 fn typos_do_not_compile() {
     let program = std::env::current_exe().unwrap();
-    let folder = program.parent().unwrap();
+    let folders = &output_folders(program.ancestors().nth(4).unwrap());
 
-    // The folder may also have the libraries of other builds. The twin without a typo finds two that fit.
-    let (clients, entities) = (newest_first(folder, "berth_client"), newest_first(folder, "berth_node_entity"));
+    // The folders may also have the libraries of other builds. The twin without a typo finds two that fit.
+    let (clients, entities) = (newest_first(folders, "berth_client"), newest_first(folders, "berth_node_entity"));
     let mut pairs = clients.iter().flat_map(|client| entities.iter().map(move |entity| [client, entity]));
-    let Some(libraries) = pairs.find(|pair| errors(folder, *pair, "Account", DEPOSIT).is_empty()) else {
-        panic!("the twin does not compile: {:#?}", errors(folder, [&clients[0], &entities[0]], "Account", DEPOSIT));
+    let Some(libraries) = pairs.find(|pair| errors(folders, *pair, "Account", DEPOSIT).is_empty()) else {
+        panic!("the twin does not compile: {:#?}", errors(folders, [&clients[0], &entities[0]], "Account", DEPOSIT));
     };
 
     for [kind, command, cause] in TYPOS {
-        let errors = errors(folder, libraries, kind, command);
+        let errors = errors(folders, libraries, kind, command);
         let has_cause = errors.iter().all(|error| error.contains(cause));
         assert!(has_cause && errors.len() == USES.len(), "{kind}, {command}: {errors:#?}");
     }
 }
 
-fn newest_first(folder: &Path, library: &str) -> Vec<PathBuf> {
+fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    folder.read_dir().into_iter().flatten().map(|entry| entry.unwrap().path())
+}
+
+/// Cargo writes each library to `build/PACKAGE/HASH/out`.
+fn output_folders(build: &Path) -> Vec<PathBuf> {
+    entries(build).flat_map(|package| entries(&package)).map(|unit| unit.join("out")).collect()
+}
+
+fn newest_first(folders: &[PathBuf], library: &str) -> Vec<PathBuf> {
     let prefix = format!("lib{library}-");
     let is_wanted = |path: &PathBuf| {
         path.extension().is_some_and(|it| it == "rlib")
             && path.file_name().unwrap().to_string_lossy().starts_with(&prefix)
     };
-    let mut paths: Vec<_> = folder.read_dir().unwrap().map(|entry| entry.unwrap().path()).filter(is_wanted).collect();
+    let mut paths: Vec<_> = folders.iter().flat_map(|folder| entries(folder)).filter(is_wanted).collect();
     paths.sort_by_cached_key(|path| std::cmp::Reverse(path.metadata().unwrap().modified().unwrap()));
     paths
 }
 
 /// Checks all uses with this kind and command, and returns a line for each error.
-fn errors(folder: &Path, [client, entity]: [&PathBuf; 2], kind: &str, command: &str) -> Vec<String> {
+fn errors(folders: &[PathBuf], [client, entity]: [&PathBuf; 2], kind: &str, command: &str) -> Vec<String> {
     let function = |(number, code): (usize, &&str)| {
         let code = code.replace("KIND", kind).replace("COMMAND", command);
         format!("fn use_{number}((context, client, world, cents): Inputs) {{ {code}; }}\n")
@@ -74,7 +83,7 @@ fn errors(folder: &Path, [client, entity]: [&PathBuf; 2], kind: &str, command: &
     let mut rustc = Command::new(std::env::var_os("RUSTC").unwrap_or("rustc".into()))
         .args(["-", "--edition=2024", "--crate-type=lib", "--emit=metadata", "--error-format=short", "-Awarnings"])
         .arg(format!("--out-dir={}", output.path().display()))
-        .arg(format!("-Ldependency={}", folder.display()))
+        .args(folders.iter().map(|folder| format!("-Ldependency={}", folder.display())))
         .arg(format!("--extern=berth_client={}", client.display()))
         .arg(format!("--extern=berth_node_entity={}", entity.display()))
         .stdin(Stdio::piped())

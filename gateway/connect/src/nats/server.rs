@@ -252,8 +252,7 @@ impl Connection {
     }
 
     pub(super) fn outage(&self, what: &str, cause: impl Display) -> Error {
-        let complaint =
-            self.complaint.lock().take().map(|text| format!("; the server said: {text}")).unwrap_or_default();
+        let complaint = self.complaint.lock().take().map_or_default(|text| format!("; the server said: {text}"));
         Error::Outage(format!("{what}: {cause}{complaint}"))
     }
 }

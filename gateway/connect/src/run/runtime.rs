@@ -261,7 +261,7 @@ impl Handle<'_> {
     }
 
     pub(super) fn into_held(self) -> Vec<Entry> {
-        self.held.map(Mutex::into_inner).unwrap_or_default()
+        self.held.map_or_default(Mutex::into_inner)
     }
 
     pub(crate) fn rejected(&self) -> u64 {

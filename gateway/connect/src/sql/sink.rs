@@ -229,7 +229,7 @@ fn explain(failure: Failure) -> Failure {
 
 impl Shared {
     fn stored_name(&self, partition: &str) -> String {
-        self.states.as_ref().map(States::prefix).unwrap_or_default() + partition
+        self.states.as_ref().map_or_default(States::prefix) + partition
     }
 
     async fn ensure_positions(&self) -> Result<(), Failure> {

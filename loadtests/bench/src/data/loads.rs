@@ -49,7 +49,7 @@ pub(super) struct Requests {
 
 impl Load {
     pub(super) fn name(self) -> String {
-        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+        self.to_possible_value().map_or_default(|value| value.get_name().to_owned())
     }
 
     /// The load that does the same on PostgreSQL.

@@ -69,8 +69,7 @@ impl Row {
             let cost = |row: &Self| row.median(build, |run| run.processor_micros);
             Some(format!("{:.2} × {}", cost(self)? / cost(other)?, other.load.name()))
         });
-        let figure =
-            |of: fn(&Run) -> f64| self.median(build, of).map(|median| format!("{median:.0}")).unwrap_or_default();
+        let figure = |of: fn(&Run) -> f64| self.median(build, of).map_or_default(|median| format!("{median:.0}"));
         [
             self.connections.to_string(),
             shown(Spread::of(self.rates(build)), 0),

@@ -291,7 +291,7 @@ impl Client {
         let answer = match &call {
             Call::Write(write) => self.send_write(entity, *write, condition, once).await,
             Call::Read(consistency) => {
-                let query = consistency.parameter().map(|parameter| format!("?{parameter}")).unwrap_or_default();
+                let query = consistency.parameter().map_or_default(|parameter| format!("?{parameter}"));
                 self.send("GET", &format!("{}{query}", path(entity)), &[], "").await
             }
         };

@@ -108,7 +108,7 @@ async fn restore(known: &[Known], until_micros: Option<u64>, seams: &Seams) -> a
     for known in known {
         let key = EntityKey::new(known.kind, &known.id)?;
         let shard = source.shard_of(&key);
-        let events = store.events(shard, &key, 0, 1000, 1 << 20)?.map(|page| page.events).unwrap_or_default();
+        let events = store.events(shard, &key, 0, 1000, 1 << 20)?.map_or_default(|page| page.events);
         for event in &events {
             let token = serde_json::from_slice::<Value>(&event.data)?["token"].as_u64();
             ensure!(token.is_none_or(|token| token > known.erased_token), "{known:?} has {event:?} again");

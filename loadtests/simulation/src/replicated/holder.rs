@@ -102,7 +102,7 @@ impl Holder {
     }
 
     async fn try_page(&mut self, mark: Mark, amounts: &[u64]) -> Result<(), Violation> {
-        let history = mark.tag.history.map(|history| format!("&history={history}")).unwrap_or_default();
+        let history = mark.tag.history.map_or_default(|history| format!("&history={history}"));
         let page = format!("{}/events?after={}{history}", path(mark.counter), mark.tag.version);
         let answer = self.ask("GET", &page, &[], "").await?;
         let counts = match answer.status {

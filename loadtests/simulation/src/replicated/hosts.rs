@@ -88,7 +88,7 @@ impl Hosts {
                 return Err(Violation::new("processes run", format!("{} has ended itself: {message}", host.name)));
             }
             let handle = self.nodes.get(&host.name).and_then(|node| node.handle.borrow().clone());
-            let faults = handle.map(|handle| handle.disk_faults()).unwrap_or_default();
+            let faults = handle.map_or_default(|handle| handle.disk_faults());
             if let Some(violation) = check::repairs::false_alarm(host, &faults) {
                 return Err(violation);
             }

@@ -215,6 +215,6 @@ impl Run<'_> {
     }
 
     fn disk_faults(&self, number: usize) -> Vec<String> {
-        self.nodes.borrow()[number].as_ref().map(|node| node.disk_faults()).unwrap_or_default()
+        self.nodes.borrow()[number].as_ref().map_or_default(|node| node.disk_faults())
     }
 }

@@ -39,7 +39,7 @@ fn the_stored_declarations_stay_the_same() {
     let stored = |more: &str| {
         let manifest = Manifest::compute(&host, &one(more), &Registry::new(), None, &[]).unwrap();
         let kind = serde_json::to_value(&manifest.kinds["a"]).unwrap();
-        ["presence", "broadcasts", "access"].map(|member| kind.get(member).map(Value::to_string).unwrap_or_default())
+        ["presence", "broadcasts", "access"].map(|member| kind.get(member).map_or_default(Value::to_string))
     };
     let sample = [r#"{"type":"number"}"#, r#"{"cheer":{"type":"boolean"}}"#, r#"[{"action":"signal","who":"id"}]"#];
     assert_eq!(stored(&format!("presence: t.number(), broadcasts: {{ cheer: t.boolean() }}, {RULE}")), sample);

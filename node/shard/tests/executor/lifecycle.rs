@@ -59,7 +59,7 @@ impl Cluster {
     /// Null if the entity does not exist.
     async fn json(&self, kind: &str, id: &str) -> Value {
         let read = self.stage_of(kind, id).read(kind, id).await;
-        read.map(|(_, state)| serde_json::from_str(&state).unwrap()).unwrap_or_default()
+        read.map_or_default(|(_, state)| serde_json::from_str(&state).unwrap())
     }
 
     /// Wants a name, and returns the one that the member has afterwards.

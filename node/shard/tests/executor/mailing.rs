@@ -237,7 +237,7 @@ impl Cluster {
 
     pub(crate) async fn state(&self, id: &str) -> State {
         let applied = self.holder(id).applied("mailer", id).await;
-        applied.map(|(_, state)| serde_json::from_str(&state).unwrap()).unwrap_or_default()
+        applied.map_or_default(|(_, state)| serde_json::from_str(&state).unwrap())
     }
 
     /// The number of rows of sent messages in each shard.

@@ -92,7 +92,7 @@ async fn forest(resident_bytes_max: usize) -> Stage {
 /// The leaves of one tree or of all, on which a listing, a query and totals must agree.
 async fn leaves(stage: &Stage, tree: Option<&str>) -> Vec<String> {
     let (part, until) = (stage.shard.part().id(), stage.seams.clock.now() + TIME);
-    let span = Span { kind: LEAF.to_owned(), prefix: tree.map(|tree| format!("{tree}/")).unwrap_or_default() };
+    let span = Span { kind: LEAF.to_owned(), prefix: tree.map_or_default(|tree| format!("{tree}/")) };
     let listed =
         listing::list(vec![(stage.reader.clone(), part)], ListFilter { span, after: String::new(), limit: 9 }, until);
     let listed: Vec<_> = listed.await.unwrap().entries.into_iter().map(|entry| entry.id).collect();

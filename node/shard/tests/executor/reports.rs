@@ -265,7 +265,7 @@ impl Observed {
 }
 
 fn attribute(span: &SpanData, name: &str) -> String {
-    span.attributes.iter().find(|pair| pair.key.as_str() == name).map(|pair| pair.value.to_string()).unwrap_or_default()
+    span.attributes.iter().find(|pair| pair.key.as_str() == name).map_or_default(|pair| pair.value.to_string())
 }
 
 #[track_caller]

@@ -662,7 +662,7 @@ mod tests {
         file.write(0, &[1; 600]).unwrap();
         file.write(0, &[2; 600]).unwrap();
         assert_eq!((disk.space().unwrap().free, disk.has_run_full()), (400, false));
-        assert_eq!(file.set_len(1001).unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert_eq!(io::Error::from(file.set_len(1001).unwrap_err()).kind(), io::ErrorKind::StorageFull);
         disk.create_plain("other", &[0; 401]).unwrap_err();
         assert_eq!((disk.used_bytes(), disk.has_run_full()), (600, true));
         file.set_len(500).unwrap();
@@ -674,7 +674,7 @@ mod tests {
         let disk = SimulatedDisk::new();
         let file = disk.create("f");
         disk.set_faults(Faults { write: Some(io::ErrorKind::StorageFull), ..Faults::default() });
-        assert_eq!(file.write(0, b"x").unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert_eq!(io::Error::from(file.write(0, b"x").unwrap_err()).kind(), io::ErrorKind::StorageFull);
         disk.set_faults(Faults::default());
         file.write(0, b"x").unwrap();
         assert_eq!(contents(&disk), b"x");

@@ -1,6 +1,7 @@
 //! Changes a closed store as a bug or faulty memory would: with valid checksums. For tests only.
 
 use redb::Durability;
+use redb::ReadableTable;
 
 use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;

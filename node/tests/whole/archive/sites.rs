@@ -271,7 +271,6 @@ impl Sites {
         format!("{}/{:016x}", source.cluster(), source.later_timeline().unwrap_or(0))
     }
 
-    #[expect(clippy::result_large_err, reason = "tests match on the error")]
     pub(super) fn check_choice(&self, path: &str) -> Result<Latest, NotLatest> {
         let Process { runtime, seams, .. } = Process::new(0);
         let named = runtime.block_on(open(&self.archive.path().join(path), KeyFiles::default(), &seams));

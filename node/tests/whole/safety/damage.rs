@@ -85,7 +85,7 @@ async fn assert_served(cluster: &Cluster, shards: &[u16]) {
 async fn until_repaired(cluster: &Cluster) {
     let keeps_nothing = || cluster.machines.iter().all(|machine| kept::files(&machine.disk).unwrap().is_empty());
     let is_whole = |node: &berth_node::app::Handle| {
-        let replicas = node.report().map(|report| report.replicas).unwrap_or_default();
+        let replicas = node.report().map_or_default(|report| report.replicas);
         let whole = replicas.iter().filter(|replica| replica.voters.len() == cluster.machines.len());
         node.is_ready() && whole.count() == usize::from(SHARDS) + 1
     };

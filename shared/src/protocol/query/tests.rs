@@ -214,7 +214,7 @@ fn fixed_ids_name_the_nearest_common_ancestor() {
     let of = |kind, conditions: &[(&str, Operator, &str)]| {
         let conditions: Vec<_> =
             conditions.iter().map(|(field, is, text)| condition(field, *is, &json!(text))).collect();
-        ancestor_of(kind, &conditions).map(|key| key.to_string()).unwrap_or_default()
+        ancestor_of(kind, &conditions).map_or_default(|key| key.to_string())
     };
     let tenant = (TENANT, Operator::Eq, "acme");
     assert_eq!(of("org.issue.comment", &[tenant]), "org/acme");

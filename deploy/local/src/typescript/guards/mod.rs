@@ -182,7 +182,7 @@ impl Search<'_> {
     fn each(&mut self, head: &ForHead, items: &Expr, body: &Stmt) {
         let scope = self.add_block(Form::Statement, start(body.span()));
         self.within(scope, |search| {
-            let Targets { variables, members } = head.as_pat().map(|it| Targets::of(&**it)).unwrap_or_default();
+            let Targets { variables, members } = head.as_pat().map_or_default(|it| Targets::of(&**it));
             search.assign_members(&members, |search| head.visit_with(search));
             search.assign(variables, items.span(), |search| items.visit_with(search));
             search.without_braces(body);

@@ -31,7 +31,7 @@ pub(super) const ANN: (&str, &str) = ("cookie", "user=ann");
 pub(super) const STAFF: (&str, &str) = ("cookie", "staff");
 
 async fn sign_in(mut request: Request, next: Next) -> Result<Response, Refusal> {
-    let cookie = request.headers().get(COOKIE).map(|cookie| cookie.to_str().unwrap().to_owned()).unwrap_or_default();
+    let cookie = request.headers().get(COOKIE).map_or_default(|cookie| cookie.to_str().unwrap().to_owned());
     if let Some(name) = cookie.strip_prefix("user=") {
         request.extensions_mut().insert(User::new(name)?);
     } else if cookie == "auditor" {

@@ -144,7 +144,7 @@ fn assigned(mut state: State, numbers: &[u64], place: u32) -> Vec<(&'static str,
 }
 
 fn parameters(selection: &Selection) -> String {
-    let mut parameters = selection.consistency.parameter().map(|parameter| format!("&{parameter}")).unwrap_or_default();
+    let mut parameters = selection.consistency.parameter().map_or_default(|parameter| format!("&{parameter}"));
     if let Some(team) = &selection.team {
         let _ = write!(parameters, "&where=team:eq:{team}");
     }

@@ -191,8 +191,8 @@ async fn fresh_nodes_with_a_node_of_a_cluster_among_their_seeds_join_that_one() 
         world.start(number);
     }
     assert!(world.joins_within(MINUTE).await);
-    for number in 0..3 {
-        let identity = world.machines[number].identity().unwrap();
+    for machine in &world.machines[..3] {
+        let identity = machine.identity().unwrap();
         assert_eq!((identity.cluster, identity.role()), (Some(cluster), Some(Role::Joining)));
     }
 }
@@ -207,8 +207,8 @@ async fn a_node_that_comes_later_joins_without_being_a_member_and_a_restart_reme
     let late = world.add("late:7400".to_owned(), seeds, 3);
     world.start(late);
     assert!(world.joins_within(MINUTE).await);
-    for number in 0..3 {
-        world.machines[number].kill().await;
+    for machine in &mut world.machines[..3] {
+        machine.kill().await;
     }
     world.machines[late].kill().await;
     world.start(late);

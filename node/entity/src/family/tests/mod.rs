@@ -19,7 +19,7 @@ fn founded() -> World {
 }
 
 fn org(world: &World) -> Value {
-    world.entities().json("org").next().map(|(_, state)| state).unwrap_or_default()
+    world.entities().json("org").next().map_or_default(|(_, state)| state)
 }
 
 fn ids(world: &World, kind: &str) -> Vec<String> {

@@ -1,6 +1,7 @@
 //! Listings of entities at every stage of their way into the file.
 
 use super::*;
+use redb::ReadableTable;
 
 /// Lists all of `span` after `after`, in pages read with `rows_max`.
 fn list(store: &Store, kind: &str, prefix: &str, after: &str, rows_max: usize) -> Vec<(String, Version)> {
