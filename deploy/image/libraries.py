@@ -34,7 +34,7 @@ PROGRAMS = {
 BUNDLED = {
     "curve25519-dalek": "LICENSE",
     "libm": "LICENSE.txt",
-    "libmimalloc-sys": "c_src/mimalloc/*/LICENSE",
+    "libmimalloc-sys": "mimalloc/LICENSE",
     "libz-sys": "src/zlib/LICENSE",
     "openssl-src": "openssl/LICENSE.txt",
     "rdkafka-sys": "librdkafka/LICENSES.txt",
