@@ -201,7 +201,7 @@ pub(super) fn check_shard(store: &Store, shard: ShardId, expected: &ModelShard) 
             after = page.as_ref().and_then(|page| page.next);
             history.extend(page.into_iter().flat_map(|page| page.events));
         }
-        let wanted = entity.map(|entity| entity.events.clone()).unwrap_or_default();
+        let wanted = entity.map_or_default(|entity| entity.events.clone());
         same(key.as_str(), format!("{history:?}"), format!("{wanted:?}"))?;
     }
 

@@ -171,8 +171,7 @@ impl PlainModel {
         let names = in_pages(store, shard, Table::Key).into_iter().map(|(key, _)| key);
         let names: Vec<_> =
             names.filter(|key| self.segments.iter().any(|live| key.starts_with(&live.prefix()))).collect();
-        let rows =
-            store.keys(shard, &names).unwrap().into_iter().map(|row| row.map(|row| row.encode()).unwrap_or_default());
+        let rows = store.keys(shard, &names).unwrap().into_iter().map(|row| row.map_or_default(|row| row.encode()));
         same(Table::Key, names.into_iter().zip(rows).collect())?;
 
         let view = store.shard_view(shard).unwrap();
@@ -205,7 +204,7 @@ fn holds_index_row(view: &ShardView, key: &[u8]) -> bool {
 fn in_pages(store: &Store, shard: ShardId, table: Table) -> Rows {
     let mut rows = Rows::new();
     loop {
-        let after = rows.last().map(|(key, _)| key.clone()).unwrap_or_default();
+        let after = rows.last().map_or_default(|(key, _)| key.clone());
         let page =
             store.rows(shard, Scan { table, prefix: &[], after: &after, limit: 7, bytes_max: usize::MAX }).unwrap();
         let is_last = page.len() < 7;
