@@ -229,7 +229,7 @@ fn unlikely_times_get_a_warning_in_development() {
     ] {
         let given = warnings(true, &source);
         assert!(given.len() == 1 && given[0].starts_with(place) && given[0].contains(text), "{given:?}");
-        assert!(warnings(false, &source).is_empty());
+        assert_eq!(warnings(false, &source).len(), 0);
     }
     for correct in ["due: () => ({ at: 1, command: 'go' })", "due: () => ({ at: 17e11, command: 'go' })"] {
         assert!(warnings(true, &with(correct)).is_empty(), "{correct}");
@@ -253,7 +253,7 @@ fn habits_of_other_platforms_get_one_warning_in_development() {
     for (decide, text) in [(changes, "has changed its state and returned no event"), (ignores, "has called reject")] {
         let given = warnings(true, decide);
         assert!(given.len() == 1 && given[0].starts_with("a.ts:5:") && given[0].contains(text), "{given:?}");
-        assert!(warnings(false, decide).is_empty());
+        assert_eq!(warnings(false, decide).len(), 0);
     }
     for correct in ["(state) => set(--state.n)", "() => reject('no')", "({ n }) => ({ reply: n })"] {
         assert!(warnings(true, correct).is_empty(), "{correct}");
