@@ -354,7 +354,7 @@ impl<'a> Asking<'a> {
         let garbled = |cause| self.garbled(path, cause);
         let mut request = Request::builder().method(&method).uri(format!("{address}{path}"));
         if let Some(token) = &self.token {
-            request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
+            request = request.header(header::AUTHORIZATION, format!("Bearer {token}").into_bytes());
         }
         let request = request.header(header::CONTENT_TYPE, "application/json").body(body);
         let request = request.map_err(|error| garbled(error.to_string()))?;

@@ -8,8 +8,9 @@ use serde_json::Value;
 use super::*;
 
 const FILE: &str = include_str!("../../../config/node.toml");
-/// Keys that work but that nobody could choose well, so the file leaves them out.
-const UNDOCUMENTED: [&str; 4] = ["journal.cache_size", "journal.queue_size", "shard.polls_max", "store.queue_size"];
+/// Keys that work but that nobody could choose well, or that only a public port needs, so the file leaves them out.
+const UNDOCUMENTED: [&str; 5] =
+    ["admin_auth.jwt.replaces", "journal.cache_size", "journal.queue_size", "shard.polls_max", "store.queue_size"];
 
 fn load(file: &str, environment: &[(&str, &str)]) -> Result<Config, String> {
     let environment = environment.iter().map(|(name, value)| ((*name).into(), (*value).into()));

@@ -132,7 +132,10 @@ impl Builder {
         if self.attempts_max == Some(0) || self.deadline == Some(Duration::ZERO) || self.attempt.is_zero() {
             return Err(Error::Invalid("time limits and the number of attempts must be greater than zero".to_owned()));
         }
-        let bearer = self.bearer.map(|credential| HeaderValue::from_str(&format!("Bearer {credential}"))).transpose();
+        let bearer = self
+            .bearer
+            .map(|credential| HeaderValue::try_from(format!("Bearer {credential}").into_bytes()))
+            .transpose();
         let mut bearer = bearer.map_err(|_| {
             Error::Invalid("the bearer credential contains characters that a header cannot carry".to_owned())
         })?;

@@ -296,7 +296,7 @@ impl Call {
         for (name, value) in [(IF_MATCH, if_match), (IF_NONE_MATCH, if_none_match)] {
             self.headers.remove(&name);
             if !value.is_empty() {
-                self.headers.extend(HeaderValue::from_str(value).ok().map(|value| (name, value)));
+                self.headers.extend(HeaderValue::from_bytes(value.as_bytes()).ok().map(|value| (name, value)));
             }
         }
     }

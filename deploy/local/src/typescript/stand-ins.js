@@ -9,6 +9,8 @@ export const adviseSchedule = () => {};
 export const markCache = (value) => value;
 export const noteRejection = () => project.engine?.noteRejection();
 
+export class Mistake extends Error {}
+
 export class Rejection {
   constructor(code, detail) {
     this.rejected = code;

@@ -85,7 +85,7 @@ impl Endpoint {
         let (body, timestamp) = (record.value.get().as_bytes(), jiff::Timestamp::now().as_second().to_string());
         let mut request = Request::post(&*self.url.get()?)
             .header(CONTENT_TYPE, "application/json")
-            .header(signature::ID, id)
+            .header(signature::ID, id.as_bytes())
             .header(signature::SIGNATURE, self.keys.get()?.sign(id, &timestamp, body))
             .header(signature::TIMESTAMP, timestamp);
         if let Some(authorization) = &self.authorization {
@@ -113,7 +113,7 @@ pub(super) fn parse_authorization(text: &str) -> Result<HeaderValue, &'static st
     let wrong = "must be the value of an Authorization header, such as `Bearer TOKEN`";
     // A receiver may quote the token without its scheme.
     Secret::new(text.rsplit(' ').next().unwrap_or(text));
-    let mut value = HeaderValue::from_str(text).map_err(|_| wrong)?;
+    let mut value = HeaderValue::from_bytes(text.as_bytes()).map_err(|_| wrong)?;
     value.set_sensitive(true);
     Ok(value)
 }

@@ -56,7 +56,7 @@ pub(super) fn headers(json: Option<&str>, reserved: fn(&HeaderName) -> Problem) 
         if let Some(meant) = GUARDING_HEADERS.into_iter().find(|known| is_misspelling(&name, known)) {
             return Err(Problem::invalid(format!("the header {name:?} would have no effect; write it as {meant}")));
         }
-        headers.append(parsed, HeaderValue::try_from(value).map_err(|_| invalid())?);
+        headers.append(parsed, HeaderValue::try_from(value.into_bytes()).map_err(|_| invalid())?);
     }
     Ok(headers)
 }

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     fn read(lines: &[&str]) -> Option<(String, u64, u32)> {
-        let headers = lines.iter().map(|line| (BERTH_SEQUENCE, line.parse().unwrap())).collect();
+        let headers = lines.iter().map(|line| (BERTH_SEQUENCE, line.as_bytes().try_into().unwrap())).collect();
         let Sequence { sender, number } = of(&headers).ok()?.unwrap();
         Some((sender.to_owned(), number.offset, number.output))
     }

@@ -96,7 +96,10 @@ impl Caller {
             // The guard refuses an empty credential as malformed.
             Some(token) => {
                 let token = token.strip_prefix("Bearer ").unwrap_or(&token);
-                Some(HeaderValue::try_from(format!("Bearer {token}")).unwrap_or(HeaderValue::from_static("Bearer")))
+                Some(
+                    HeaderValue::try_from(format!("Bearer {token}").into_bytes())
+                        .unwrap_or(HeaderValue::from_static("Bearer")),
+                )
             }
             None => opening.authorization.clone(),
         };
