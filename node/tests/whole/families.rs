@@ -181,10 +181,9 @@ async fn a_restore_keeps_a_group_whole_and_finishes_an_erasure() {
 
     let cluster = restored(archive.path(), inside).await;
     let report = cluster.running().next().unwrap().later_erasures().to_string();
-    assert!(
-        report.starts_with("2 entities were erased") && report.ends_with("\n  team/gone: team/gone, team.task/gone/a"),
-        "{report}"
-    );
+    // The parent's marker also covers the note, which the sweep has not reached.
+    let family = "\n  team/gone: team/gone, team.task/gone/a, team.task.note/gone/a/a";
+    assert!(report.starts_with("3 entities were erased") && report.ends_with(family), "{report}");
     assert_eq!(cluster.get("/v1/entities/team/t").await.json()["state"]["count"], 1);
     assert_eq!(cluster.get("/v1/entities/team.task/t/b").await.status, 200);
     cluster.pass(5).await;
