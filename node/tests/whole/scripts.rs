@@ -91,7 +91,7 @@ async fn listen(cluster: &TestCluster, method: &str, path: &str, headers: &[(&st
 
 #[tokio::test(start_paused = true)]
 async fn no_response_has_a_delta_or_a_hidden_field() {
-    let cluster = start(1, LOCKER, |_| {}).await;
+    let cluster = start(1, &LOCKER.replace("shownState:", "shownPast: true, shownState:"), |_| {}).await;
     let (ann, json) = (("authorization", "Bearer admin-key"), ("content-type", "application/json"));
     let run = async |command: &str, body: Value| {
         cluster.ask("POST", &format!("/v1/entities/locker/a/{command}"), &[ann], &body.to_string()).await
