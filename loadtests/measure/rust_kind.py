@@ -32,6 +32,8 @@ def library_options(messages: Iterable[str]) -> list[str]:
     options: list[str] = []
     for message in map(json.loads, messages):
         options += [f"-L{path}" for path in message.get("linked_paths", [])]
+        # Each library has a folder of its own.
+        options += {f"-Ldependency={Path(file).parent}" for file in message.get("filenames", [])}
         # Macros and build scripts have unoptimized copies of some libraries.
         if message["reason"] == "compiler-artifact" and message["target"]["name"] in LIBRARIES:
             name, is_optimized = message["target"]["name"], message["profile"]["opt_level"] != "0"
@@ -40,7 +42,7 @@ def library_options(messages: Iterable[str]) -> list[str]:
                     found[name] = Path(file)
     if missing := [name for name in LIBRARIES if name not in found]:
         sys.exit(f"Cargo's messages do not name the library {missing[0]}; build berth-local with --message-format json")
-    return [*options, f"-Ldependency={found['serde'].parent}", *(f"--extern={name}={file}" for name, file in found.items())]
+    return [*options, *(f"--extern={name}={file}" for name, file in found.items())]
 
 
 def compile_page(messages: Iterable[str], link: bool) -> tuple[float, int]:
