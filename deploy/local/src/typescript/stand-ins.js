@@ -9,6 +9,10 @@ export const adviseSchedule = () => {};
 export const markCache = (value) => value;
 export const noteRejection = () => project.engine?.noteRejection();
 
+// Berth itself refuses unknown members, when it loads the kinds.
+export const members = () => null;
+export const checkMembers = () => {};
+
 export class Mistake extends Error {}
 
 export class Rejection {
