@@ -295,7 +295,8 @@ mod tests {
         let key = crate::key::EntityKey::new("cart", "alice").unwrap();
         for role in [Role::Read, Role::Write, Role::Erase, Role::Audit, Role::Replicate, Role::Use, Role::Admin] {
             for target in [Target::Anything, Target::Everything, Target::Kind("cart"), Target::Entity(&key)] {
-                let why = lacking(&Principal::nobody(), role, target).replace("KIND", "cart").replace("PREFIX", "al");
+                let why = lacking(&Principal::nobody(), role, target);
+                let why = why.replace("KIND", "cart").replace("PREFIX", "al").replace(":ID", ":alice");
                 let mut words = why.split_once("the role ").unwrap().1.split([' ', ',']);
                 for advised in words.next().into_iter().chain(words.filter(|word| word.contains(':'))) {
                     assert!(crate::auth::Grants::parse([advised], "").unwrap().allow(role, target), "{why}");
