@@ -283,7 +283,8 @@ fn accept<E: Entity>(state: &State, decision: &Decision<E::Event, E::Reply>) -> 
     let count = decision.events.len() + usize::from(decision.deletes);
     let messages = check_messages(E::KIND, decision.messages(), count > 0 || decision.erases)?;
     if decision.erases {
-        let (events, state) = (SmallVec::from([EventBody::erasure()]), State::new(E::State::default()));
+        let events = SmallVec::from([EventBody::erasure()]);
+        let state = State::new(E::State::default());
         return Ok(Accepted { events, reply, state, calls: Vec::new(), messages });
     }
     if count == 0 {

@@ -117,7 +117,8 @@ impl Trial {
         let (world, mut conditions) = (self.world.describe(), Vec::new());
         for (key, entity) in world["entities"].as_object().into_iter().flatten() {
             let kind = key.split('/').next().and_then(|name| self.plan.rules.registry.get(name));
-            let (fields, after) = (kind.map_or_default(|kind| kind.unique()), &entity["state"]);
+            let fields = kind.map_or_default(|kind| kind.unique());
+            let after = &entity["state"];
             let values =
                 fields.iter().filter_map(|field| after.pointer(&format!("/{}", field.path().replace('.', "/"))));
             for value in values.filter(|value| !value.is_null() && *value != "") {

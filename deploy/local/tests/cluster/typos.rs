@@ -38,7 +38,8 @@ fn typos_do_not_compile() {
     let folders = &output_folders(program.ancestors().nth(4).unwrap());
 
     // The folders may also have the libraries of other builds. The twin without a typo finds two that fit.
-    let (clients, entities) = (newest_first(folders, "berth_client"), newest_first(folders, "berth_node_entity"));
+    let clients = newest_first(folders, "berth_client");
+    let entities = newest_first(folders, "berth_node_entity");
     let mut pairs = clients.iter().flat_map(|client| entities.iter().map(move |entity| [client, entity]));
     let Some(libraries) = pairs.find(|pair| errors(folders, *pair, "Account", DEPOSIT).is_empty()) else {
         panic!("the twin does not compile: {:#?}", errors(folders, [&clients[0], &entities[0]], "Account", DEPOSIT));

@@ -27,7 +27,8 @@ pub(super) fn check(
     if after.is_removed {
         return Ok(Vec::new());
     }
-    let (mut warnings, indexed_before) = (Vec::new(), before.map_or_default(|it| indexed_fields(it, false)));
+    let mut warnings = Vec::new();
+    let indexed_before = before.map_or_default(|it| indexed_fields(it, false));
     let queried = indexed_fields(after, true);
     for field in indexed_fields(after, false) {
         let now = meaning(after, &field);

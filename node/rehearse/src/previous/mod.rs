@@ -153,7 +153,8 @@ impl Previous {
         // It may have closed only the pipe.
         let end = |child: &mut Child| child.kill().and_then(|()| child.wait()).ok();
         let status = self.children.lock().get_mut(number).and_then(end).as_ref().and_then(ExitStatus::code);
-        let (status, said) = (status.map_or_default(|code| format!(" with status {code}")), self.said(number));
+        let status = status.map_or_default(|code| format!(" with status {code}"));
+        let said = self.said(number);
         let lines: Vec<&str> = said.lines().filter(|line| !line.trim().is_empty()).collect();
         match lines[lines.len().saturating_sub(QUOTED_LINES)..].join(" / ") {
             last if last.is_empty() => self.error(&format!(
