@@ -145,6 +145,26 @@ async fn a_rollback_pauses_retention() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_final_rollback_keeps_newer_values() {
+    let mut cluster = start(1, without_tips::kinds).await;
+    cluster.pass(1).await;
+    update(&mut cluster, 0, with_tips::kinds).await;
+    pay(&cluster, "till/tipped", 5, 0, 1).await;
+
+    update(&mut cluster, 0, without_tips::kinds).await;
+    for entity in ["till/tipped", "till/plain"] {
+        pay(&cluster, entity, MANY, 1, 0).await;
+    }
+    cluster.machines[0].clock.set(8 * 24 * 3600);
+    let is_trimmed = async || get(&cluster, "till/plain/events").await["events"][0]["type"] == "berth-summary";
+    cluster.until("retention resumes", is_trimmed).await;
+
+    cluster.pass(5).await;
+    assert_eq!(get(&cluster, "till/tipped/events").await["events"][0]["data"]["tip"], 1);
+    assert!(finding(&cluster, "values-unread").await.unwrap().contains("till/tipped"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_finding_names_a_stalled_job() {
     let cluster = start(1, with_tips::kinds).await;
     cluster.pass(6).await;

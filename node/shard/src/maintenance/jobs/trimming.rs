@@ -86,8 +86,6 @@ pub async fn trim_histories(
     }
     let Some(page) = listed.into_iter().next() else { return Ok(None) };
 
-    // After a rollback, the pause has named the loss of the newer fields for a week.
-    let keeps_unread = has_room && !is_superseded(&shard.machine(), kind);
     let mut held = Vec::new();
     for (entity, version) in page.entities {
         let Some(key) = EntityKey::new(kind, &entity).ok().filter(|key| !shard.has_lost(key)) else { continue };
@@ -97,7 +95,7 @@ pub async fn trim_histories(
         if let Some(field) = unread_field(shard, &key, last).await?
             && event_from(shard, &key, last).await?.is_some_and(|event| !is_tombstone(&event.event_type))
         {
-            if keeps_unread {
+            if has_room {
                 held.push((key, field));
                 continue;
             }
