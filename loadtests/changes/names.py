@@ -66,7 +66,7 @@ class NamesWorld(World):
 
     def deploy_names(self, release: str) -> list[Any]:
         """Returns the warnings."""
-        accept = [f"{kind}/{subject}" for kind in KINDS for subject in ("state", "events", "untried")]
+        accept = [f"{kind}/{subject}" for kind in KINDS for subject in ("state", "events", "run", "drop", "untried")]
         changes = self.upload({"names.js": SCRIPT, "release.js": f"export const release = {json.dumps(release)};"}, accept)
         until("all entities are migrated", self.is_migrated)
         return [change for change in changes if change["warning"]]

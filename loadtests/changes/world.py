@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from changes.plan import Deploy, Split, Step, Update
+from changes.plan import CHANGES, Deploy, Split, Step, Update
 from harness import Client, Cluster, Node, Shape, ask, until
 from harness.scripts import marked
 
@@ -80,9 +80,10 @@ class World(Cluster):
 
     def deploy(self, changes: tuple[str, ...]) -> None:
         release = f"export const changed = {json.dumps(changes)}, hasRetention = {json.dumps(self.has_retention)};"
-        # A replay shows values of hidden events.
-        shown = [f"script.{change}/{subject}" for change in changes for subject in ("state", "untried")]
-        self.upload({"kinds.js": SCRIPT, "release.js": release}, ["script.unique/unique", *shown])
+        # A replay shows values of hidden events, and a rollback leaves values of nested fields.
+        subjects = ("state", "drop", "timers", "run", "untried")
+        intended = [f"script.{change}/{subject}" for change in CHANGES for subject in subjects]
+        self.upload({"kinds.js": SCRIPT, "release.js": release}, ["script.unique/unique", *intended])
 
     def upload(self, modules: dict[str, str], accept: list[str]) -> Any:
         """Returns the changes that the deployment names."""

@@ -12,7 +12,9 @@ SETTINGS = {"BERTH_SCRIPTS__ENABLED": "true"}
 
 def deploy(cluster: Cluster, release: int, state_version: int) -> Any:
     """Returns the view of the deployment once all shards have it. Commands then reply with `release`."""
-    return upload(cluster, {"tally.js": SOURCE, "release.js": f"export const release = {release}, stateVersion = {state_version};"})
+    numbers = f"export const release = {release}, stateVersion = {state_version};"
+    # One round of a trial does not cover many entities, nor a shard without an owner.
+    return upload(cluster, {"tally.js": SOURCE, "release.js": numbers}, ("tally/untried",))
 
 
 def upload(cluster: Cluster, modules: dict[str, str], accept: tuple[str, ...] = ()) -> Any:

@@ -23,6 +23,8 @@ from harness.faults import repeat_until_met
 ENTITIES = 200
 SHARDS = 6
 HIDDEN_FIELD = "a rollback that hides a stored field"
+# The fields are nested, so a rollback could lose them. A failover or a split may leave its trial unfinished.
+LOSSES = ("card/drop", "card/untried")
 SPLIT = {"to": 2 * SHARDS, "confirm": True}
 # The gateway retries within this time, which covers a failover.
 PATIENT = {"prefer": "wait=20"}
@@ -104,7 +106,7 @@ def deploy_all(load: Load, count: int, draw: random.Random) -> int:
         if step == 2 * count // 3:
             until("the split is accepted", lambda: ask(cluster.gateway.admin, "POST", "/v1/cluster/split", SPLIT).status == 200)
         load.releases.append(release)
-        upload(cluster, release.modules(), ("card/state/profile",))
+        upload(cluster, release.modules(), ("card/state/profile", *LOSSES))
         load.complete = step
         time.sleep(draw.uniform(0, 0.4))
     until("the shards have split", lambda: len(cluster.view("/v1/deployment")["shards"]) == 2 * SHARDS)
@@ -116,7 +118,7 @@ def roll_back_a_field(load: Load) -> list[str]:
     present = load.releases[-1]
     for release in (Release((*present.fields, ("profile", f"f{len(load.releases)}", True))), present):
         load.releases.append(release)
-        upload(load.cluster, release.modules())
+        upload(load.cluster, release.modules(), LOSSES)
         load.complete = len(load.releases) - 1
         time.sleep(1)
 

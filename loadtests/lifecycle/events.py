@@ -94,16 +94,12 @@ class ReleaseEvent(Event):
         if whole.migration != serving.migration:
             whole = replace(whole, state_version=serving.state_version + 1)
         if whole != serving:
-            self.deploy(whole)
-
-    def deploy(self, release: Release) -> None:
-        """Consents to a replay, and to the return of the carts' child kind."""
-        self.world.deploy(release, tuple(name for name in self.world.consents_for(release) if name.endswith(("/replay", "/retire"))))
+            self.world.deploy(whole)
 
 
 class Deploy(ReleaseEvent):
     def apply(self) -> None:
-        self.deploy(replace(self.world.release, edition=self.world.release.edition + 1))
+        self.world.deploy(replace(self.world.release, edition=self.world.release.edition + 1))
 
 
 class Migrate(ReleaseEvent):
@@ -113,9 +109,9 @@ class Migrate(ReleaseEvent):
         serving = self.world.release
         broken = Release(edition=serving.edition, state_version=serving.state_version + 1, migration="broken")
         with self.world.judging("a broken migration"):
-            # On a busy machine, the trial may run out of time, and then only warns.
+            # On a busy machine, the trial may run out of time before it reaches an entity.
             self.world.wait("Value: it needs consent", lambda: "org/migrate" in self.world.consents_for(broken))
-        self.deploy(replace(broken, migration="fails-for-funds"))
+        self.world.deploy(replace(broken, migration="fails-for-funds"))
 
 
 class RollBack(ReleaseEvent):

@@ -135,9 +135,9 @@ def test_expiring_stored_entities_needs_consent(cluster: Sessions, programs: str
 
     cluster.deploy(kinds(None))
     assert hold(cluster, "note/old", -HOUR)[0] == hold(cluster, "note/young")[0] == 200
-    assert (consents(0), consents(2)) == (["note/expiry"], [])
-    cluster.deploy(kinds(2))
-    assert consents(0) == ["note/expiry"] and cluster.status_of("old", "note") == 200
+    assert (consents(0), consents(2)) == (["note/expiry"] * 2, ["note/expiry"])
+    cluster.deploy(kinds(2), accept=["note/expiry"])
+    assert set(consents(0)) == {"note/expiry"} and cluster.status_of("old", "note") == 200
 
     cluster.deploy(kinds(0), accept=["note/expiry"])
     until("a new timer deletes it", lambda: listed(cluster, "note") == ["young"])

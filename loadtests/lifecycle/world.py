@@ -3,6 +3,7 @@
 import contextlib
 import hashlib
 import json
+import re
 import threading
 import time
 from collections import defaultdict
@@ -17,8 +18,7 @@ from harness import Client, Cluster, Shape, ask, until
 from harness.scripts import marked
 
 KINDS = Path(__file__).with_name("kinds.js").read_text()
-KINDS_WITH_RULES = ("org", "org.order", "org.order.item", "org.memo")
-NEW_ACCESS = ("read", "run", "delete", "state", "events", "past", "untried")
+DEPLOYED_KINDS = re.findall(r'define\("([\w.]+)"', KINDS)
 USERS = ("member", "guest", "stranger")
 # One step of the clock. No run takes that long, so nothing comes due by itself.
 STEP_SECONDS = 20 * 60
@@ -130,14 +130,14 @@ class World(Cluster):
         self.skipped_seconds += seconds
         self.clock.jump(self.skipped_seconds)
 
-    def deploy(self, release: Release, accept: tuple[str, ...] = ()) -> None:
+    def deploy(self, release: Release) -> None:
         """Deploys a release. Berth takes it as a rollback if it has served before."""
         removed = ["org.order", "org.order.item"] if self.release.has_orders and not release.has_orders else []
-        # Rules and kinds come back, and a replay computes the shown notes anew.
-        accept += tuple(f"{kind}/{subject}" for kind in KINDS_WITH_RULES for subject in NEW_ACCESS)
+        # Rules and kinds come back, timers move, and migrations fail on purpose.
+        body = {"modules": release.modules(), "remove": removed, "accept": DEPLOYED_KINDS}
 
         def attempt() -> Any:
-            status, answer = self.admin("PUT", "/v1/deployment", {"modules": release.modules(), "remove": removed, "accept": accept})
+            status, answer = self.admin("PUT", "/v1/deployment", body)
             assert status == 200, answer
             return answer
 

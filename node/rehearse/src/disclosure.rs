@@ -41,7 +41,9 @@ impl Conversion<'_> {
         let mut found = BTreeMap::new();
 
         for field in after.member_fields().intersection(&before.member_fields()) {
-            if let Some(member) = principals_at(new, field).difference(&principals_at(old, field)).next() {
+            if let Some(member) =
+                principals_at(new, field).difference(&principals_at(old, before.stored_name(field))).next()
+            {
                 found.insert(format!("{MEMBERS}{field}"), (*member).to_owned());
             }
         }

@@ -10,8 +10,8 @@ use crate::leaves::{self, Leaf, Leaves};
 
 /// The places of values that have left their place and appear in no changed one, each with an example. Without
 /// `counts_replaced`, a value counts only if the new state has nothing at all in such a place.
-pub(crate) fn values([old, new]: [(&Value, &Value); 2], counts_replaced: bool) -> BTreeMap<String, String> {
-    let [old, new] = [old, new].map(|(state, schema)| leaves::of(state, &Forms::new(schema)));
+pub(crate) fn values([old, new]: [(&Value, Forms<'_>); 2], counts_replaced: bool) -> BTreeMap<String, String> {
+    let [old, new] = [old, new].map(|(state, forms)| leaves::of(state, &forms));
     let is_kept =
         |place: &String, leaf: &Leaf, others: &Leaves| others.get(place).is_some_and(|it| it.text == leaf.text);
     let changed = new.iter().filter(|(place, leaf)| !is_kept(place, leaf, &old));
@@ -50,7 +50,7 @@ mod tests {
             (json!({ "map": { "ann": "tea" } }), json!({ "list": ["tea"] }), &["/map/*"], &["/map/*"]),
             (json!({ "list": [1, 2] }), json!({ "list": [1] }), &["/list/*"], &[]),
         ] {
-            let found = [true, false].map(|counts| values([(&old, &schema), (&new, &schema)], counts));
+            let found = [true, false].map(|counts| values([&old, &new].map(|it| (it, Forms::new(&schema))), counts));
             assert_eq!(found.each_ref().map(|found| found.keys().collect::<Vec<_>>()), [lost, gone], "{old} to {new}");
         }
     }

@@ -21,6 +21,8 @@ pub struct Folded {
     pub state: Bytes,
     pub due_micros: Option<u64>,
     pub expiry_micros: Option<u64>,
+    /// True if `deletable` objects or fails.
+    pub is_guarded: bool,
 }
 
 /// The reason why a kind has no result for an entity.
@@ -42,16 +44,22 @@ pub(crate) fn fold(kind: &dyn Kind, state: State, events: &[StoredEvent]) -> Res
 /// Nodes ask nothing about the state of a deleted entity.
 pub(crate) fn finish(kind: &dyn Kind, state: &State, is_deleted: bool) -> Result<Folded, Fault> {
     if is_deleted {
-        return Ok(Folded { state: Bytes::from_static(b"null"), due_micros: None, expiry_micros: None });
+        return Ok(Folded::new(Bytes::from_static(b"null")));
     }
     Ok(Folded {
         state: kind.state_json(state)?,
         due_micros: kind.due(state)?.map(|(at, _)| at.as_micros()),
         expiry_micros: kind.expires_at(state)?.map(Timestamp::as_micros),
+        is_guarded: !matches!(kind.deletable(state), Ok(true)),
     })
 }
 
 impl Folded {
+    /// The result for a state without a timer, an expiry or a guard.
+    pub fn new(state: Bytes) -> Self {
+        Self { state, due_micros: None, expiry_micros: None, is_guarded: false }
+    }
+
     /// Kinds write only states that can be parsed.
     pub(crate) fn parse(&self) -> Value {
         serde_json::from_slice(&self.state).unwrap_or_default()

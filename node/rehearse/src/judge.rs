@@ -4,18 +4,19 @@
 use std::collections::BTreeMap;
 
 use berth_node_entity::erased::{Kind, State};
-use berth_node_entity::script::ScriptKind;
-use berth_node_entity::script::places::new_paths;
+use berth_node_entity::script::{Loss, Losses, ScriptKind};
 use berth_node_shard::executor::migration_step::{Step, replayable};
 use berth_node_storage::store::{EventsPage, StoredEvent};
 use berth_shared::ids::Version;
 use berth_shared::schema::{Forms, Schema, TextType};
 use serde_json::Value;
 
-use crate::check::exposure::value_at;
+use crate::check::exposure::pointer;
+pub use crate::check::protections::{DELETABLE, LATER_EXPIRY};
 pub use crate::disclosure::Conversion;
 pub use crate::folding::{Fault, Folded};
 pub use crate::outline::Outline;
+pub use crate::renames::outlines;
 use crate::{difference, dropped};
 
 /// One entity under the running release and under the new one.
@@ -40,24 +41,53 @@ pub struct Case<'a> {
 pub struct Harm {
     /// The pointers of the values that the new state has nowhere, with `*` for keys and positions. Each has an example.
     pub dropped: BTreeMap<String, String>,
-    /// True if a value is dropped and a new field stays empty, as after a renaming that has gone wrong.
-    pub has_empty_field: bool,
     /// The values of unique fields that are claimed only in the background, by their fields.
     pub unclaimed: BTreeMap<String, String>,
-    pub rings_at_once: bool,
-    pub expires_at_once: bool,
+    pub timer: Option<Shift>,
+    pub expiry: Option<Shift>,
+    /// True if clients could newly delete the entity.
+    pub is_unguarded: bool,
+}
+
+/// A change of the time at which an entity's timer rings, or at which it expires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shift {
+    AtOnce,
+    Earlier,
+    /// Or never. That counts only in a family with end users, whose access the time may have been meant to end.
+    Later,
+}
+
+impl Case<'_> {
+    /// `None` stands for never.
+    fn shift(&self, old: Option<u64>, new: Option<u64>) -> Option<Shift> {
+        let [old, new] = [old, new].map(|time| time.unwrap_or(u64::MAX));
+        if new > old {
+            return (new > self.start_micros && self.outlines[1].family_has_users).then_some(Shift::Later);
+        }
+
+        // A time that had come under the running release too is not the new one's doing.
+        let shift = if new <= self.start_micros { Shift::AtOnce } else { Shift::Earlier };
+        (old > new.max(self.served_until_micros)).then_some(shift)
+    }
 }
 
 /// Compares the results of the two releases. Pure.
 pub fn harm(case: &Case<'_>) -> Harm {
-    let (Case { outlines: [before, after], results: [old, new], .. }, mut harm) = (case, Harm::default());
+    let Case { outlines: [before, after], results: [old, new], .. } = case;
 
-    // A time that had come under the running release too is not the new one's doing.
-    let comes_at_once = |old: Option<u64>, new: Option<u64>| {
-        new.is_some_and(|new| new <= case.start_micros && old.is_none_or(|old| old > new.max(case.served_until_micros)))
+    // A new timer in the future brings nothing forward, and one that is long overdue has been rejected.
+    let is_harmful = |shift: &Shift| match shift {
+        Shift::AtOnce => true,
+        Shift::Earlier | Shift::Later => old.due_micros.is_some_and(|old| old > case.served_until_micros),
     };
-    harm.rings_at_once = comes_at_once(old.due_micros, new.due_micros);
-    harm.expires_at_once = comes_at_once(old.expiry_micros, new.expiry_micros);
+    let mut harm = Harm::default();
+    // The removal of a whole kind is asked for by name, or undone by the next rollback.
+    if !after.is_removed() {
+        harm.timer = case.shift(old.due_micros, new.due_micros).filter(is_harmful);
+        harm.expiry = case.shift(old.expiry_micros, new.expiry_micros);
+        harm.is_unguarded = old.is_guarded && !new.is_guarded;
+    }
 
     // Most entities keep their state, and need not be parsed.
     if old.state == new.state && after.unique.iter().flatten().all(|field| before.may_be_unique(field)) {
@@ -66,12 +96,8 @@ pub fn harm(case: &Case<'_>) -> Harm {
     let (old, new) = (old.parse(), new.parse());
 
     if case.is_converted {
-        let (old_schema, new_schema) = (before.state_schema(), after.state_schema());
-        harm.dropped = dropped::values([(&old, old_schema), (&new, new_schema)], case.counts_replaced);
-        harm.has_empty_field = !harm.dropped.is_empty()
-            && new_paths(Forms::new(old_schema), Forms::new(new_schema))
-                .iter()
-                .any(|path| value_at(&new, path).is_none());
+        let states = [(&old, before.stored_forms()), (&new, Forms::new(after.state_schema()))];
+        harm.dropped = dropped::values(states, case.counts_replaced);
     }
 
     for field in after.unique.iter().flatten() {
@@ -80,6 +106,29 @@ pub fn harm(case: &Case<'_>) -> Harm {
         harm.unclaimed.extend(unclaimed.map(|value| (field.clone(), value)));
     }
     harm
+}
+
+/// The values that a stored state loses without a migration, each with its pointer.
+pub fn lost_values(losses: &Losses, state: &[u8]) -> impl Iterator<Item = (Loss, String)> + use<> {
+    losses.of(state).into_iter().map(|(loss, place)| (loss, pointer(&place)))
+}
+
+/// The sentence for one of the [lost values](lost_values).
+pub fn text_of_loss(loss: Loss, pointer: &str) -> String {
+    match loss {
+        Loss::Unfilled => format!(
+            "{pointer} becomes optional, so it loses its default. To store that, add `migrate: (old) => old` with the next \
+             stateVersion"
+        ),
+        Loss::Forgettable => {
+            format!("this code does not know {pointer}, so that value is lost when `evolve` builds its object anew")
+        }
+    }
+}
+
+/// The subject for `--accept` of dropping the values at a pointer.
+pub fn subject_of_drop(pointer: &str) -> String {
+    format!("drop{}", pointer.replace("/*", ""))
 }
 
 /// The state that a script would work with. For a replay, `read` returns the events after a version.

@@ -8,6 +8,7 @@
 //! | `previous` | runs the previous release's program, and is that program for a later release |
 //! | `deployed` | adds the scripts that are deployed, or are about to be |
 //! | `outline` | the declarations of a release that can be compared with another's |
+//! | `renames` | keeps the rules on a renamed field from counting as new |
 //! | `pages` | reads all entities and events of a store |
 //! | `judge` | says what a release does to one entity, also for the trial of a deployment |
 //! | `disclosure` | finds the hidden values that a migration shows, likewise for both |
@@ -44,6 +45,7 @@ mod pointer;
 mod previous;
 mod progress;
 mod rehearsal;
+mod renames;
 mod variation;
 mod view;
 

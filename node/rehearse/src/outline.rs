@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_node_entity::erased::Kind;
 use berth_node_entity::indexes::Definition;
-use berth_node_entity::{Registry, Retention};
+use berth_node_entity::{Registry, Retention, script};
+use berth_shared::key::root_kind;
+use berth_shared::schema::{Forms, Schema};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -27,9 +29,15 @@ pub struct Outline {
     pub(crate) hides_past: bool,
     /// The users who may `read`, `delete`, `signal` and `run/COMMAND`, as [`berth_node_entity::access::Audience::names`] names them.
     pub(crate) rules: BTreeMap<String, BTreeSet<String>>,
-    /// The commands that the description lacks, because clients cannot run them. A previous program does not tell them.
+    /// `None` for a kind in Rust. A previous program tells neither this nor the next two.
     #[serde(skip)]
-    pub(crate) internal: BTreeSet<String>,
+    pub(crate) script: Option<script::Definition>,
+    /// True if a kind of the family has rules. The commands of one read and change the others.
+    #[serde(skip)]
+    pub(crate) family_has_users: bool,
+    /// The names in stored states of the fields that [were renamed](crate::renames) in `rules`.
+    #[serde(skip)]
+    pub(crate) stored_names: BTreeMap<String, String>,
     /// The fields of the state that the rules of descendants name.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) inherited: BTreeSet<String>,
@@ -61,7 +69,9 @@ impl Outline {
         let mut outline =
             Self { state_version: kind.state_version(), description: parse(kind.description()), ..Self::default() };
         outline.shape = kind.shape().map(|shape| shape.0);
-        outline.internal = kind.internal().into_iter().map(str::to_owned).collect();
+        outline.script = kind.script().map(|script| script.definition().clone());
+        outline.family_has_users =
+            kinds.iter().any(|other| root_kind(other.name()) == root_kind(kind.name()) && other.access().is_some());
         let indexes = || kinds.indexes(kind.name()).into_iter().flat_map(|indexes| indexes.iter());
         outline.indexes = indexes().map(|index| index.definition.clone()).collect();
         outline.named_indexes = indexes().filter_map(|it| Some((it.name.clone()?, it.definition.clone()))).collect();
@@ -106,9 +116,28 @@ impl Outline {
         &self.description["state"]
     }
 
-    /// Internal commands count.
-    pub(crate) fn has_command(&self, name: &str) -> bool {
-        self.internal.contains(name) || !self.description["commands"][name].is_null()
+    /// The forms of stored states, with the fields of deployments that were rolled back.
+    pub(crate) fn stored_forms(&self) -> Forms<'_> {
+        let former = self.script.iter().flat_map(script::Definition::former_state_schemas);
+        Forms::of(former.chain([self.state_schema()]).map(Schema::new))
+    }
+
+    pub(crate) fn stored_name<'a>(&'a self, field: &'a str) -> &'a str {
+        self.stored_names.get(field).map_or(field, String::as_str)
+    }
+
+    pub(crate) fn is_removed(&self) -> bool {
+        self.description["removed"] == true
+    }
+
+    /// Also true for a removed kind that had rules until then.
+    pub(crate) fn has_had_rules(&self) -> bool {
+        !self.shown.is_null() || self.script.as_ref().is_some_and(script::Definition::has_had_rules)
+    }
+
+    /// Likewise for `deletable`. A kind in Rust does not declare that.
+    pub(crate) fn has_had_guard(&self) -> bool {
+        self.script.as_ref().is_some_and(script::Definition::has_had_guard)
     }
 
     pub(crate) fn has_readers(&self) -> bool {
@@ -127,10 +156,15 @@ impl Outline {
     }
 }
 
+/// The field that a condition names. That of an ancestor begins with `@`.
+pub(crate) fn named_field(condition: &str) -> Option<&str> {
+    let of_claim = || Some(condition.strip_prefix("claim-in:")?.rsplit_once('=')?.1);
+    condition.strip_prefix("in:").or_else(of_claim)
+}
+
 /// The field of the entity itself that a condition names.
 pub(crate) fn own_field(condition: &str) -> Option<&str> {
-    let of_claim = || Some(condition.strip_prefix("claim-in:")?.rsplit_once('=')?.1);
-    condition.strip_prefix("in:").or_else(of_claim).filter(|field| !field.starts_with('@'))
+    named_field(condition).filter(|field| !field.starts_with('@'))
 }
 
 /// The names of an object's members.

@@ -11,7 +11,7 @@ use berth_shared::views::release_view::{Decision, Proposal, Submission, Trial};
 use bytes::Bytes;
 
 use super::questions::Question;
-use super::{Deployments, review};
+use super::{Deployments, answers, review};
 use crate::config::Config;
 use crate::entity::script::{Cause, Change, Deployment, Failure, History, Host, Manifest, RUNTIME, Terms, is_guarded};
 use crate::entity::{Registry, family};
@@ -151,9 +151,7 @@ impl Case {
             return Err(Decision::NeedsTrial { commands: of_commands.err().unwrap_or_default(), trial });
         }
         let mut changes = of_commands.map_err(Decision::NeedsUses)?;
-        for (kind, question) in questions {
-            changes.extend(question.answers(kind, [&self.previous.registry, kinds], uses));
-        }
+        changes.extend(answers::changes(&questions, kinds, uses));
         Ok(changes)
     }
 

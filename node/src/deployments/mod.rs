@@ -3,6 +3,7 @@
 
 pub(crate) mod ability;
 mod accepting;
+mod answers;
 mod metrics;
 mod questions;
 mod review;

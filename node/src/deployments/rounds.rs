@@ -57,7 +57,7 @@ impl Deployments {
 
     async fn round(&self, trial: Trial, cursors: &[Cursor], overtime: Duration) -> Vec<Advance> {
         let until = self.seams.clock.now() + TIME_MAX;
-        let Some(mut searches) = self.searches(trial, until + overtime).await else { return Vec::new() };
+        let Some(searches) = self.searches(trial, until + overtime).await else { return Vec::new() };
 
         let (mut shards, mut advances, mut walks) = (Vec::new(), Vec::new(), VecDeque::new());
         for shard in owned(&self.links.shard_table).map(|hosted| hosted.shard.clone()) {
@@ -80,7 +80,7 @@ impl Deployments {
         }
 
         while let Some(mut walk) = walks.pop_front() {
-            let (search, advance) = (&mut searches[walk.search], &mut advances[walk.advance]);
+            let (search, advance) = (&searches[walk.search], &mut advances[walk.advance]);
             match walk.take_turn(search, advance, until).await {
                 Ok(true) => walks.push_back(walk),
                 Ok(false) => {}
@@ -121,17 +121,9 @@ impl Deployments {
 
 impl Walk {
     /// Looks at one page, and begins no entity after `until`. Returns false if there is nothing left to do.
-    async fn take_turn(
-        &mut self,
-        search: &mut Search,
-        advance: &mut Advance,
-        until: BootInstant,
-    ) -> Result<bool, Stop> {
+    async fn take_turn(&mut self, search: &Search, advance: &mut Advance, until: BootInstant) -> Result<bool, Stop> {
         let (Self { shard, position, .. }, kind) = (self, search.kind());
         let check_time = || if shard.seams().clock.now() > until { Err(Stop::Late) } else { Ok(()) };
-        if search.has_enough() {
-            return Ok(false);
-        }
         check_time()?;
 
         // This question is about deleted entities, which need no script.
@@ -154,9 +146,7 @@ impl Walk {
             return Ok(page.more_after.map(|after| position.tried = after).is_some());
         }
 
-        // The timers of a sample take no time worth showing.
-        let is_shown = search.question != Question::Timers;
-        if let Some(after) = position.counted.clone().filter(|_| is_shown) {
+        if let Some(after) = position.counted.clone() {
             let (keys, more_after) = shard.list_after(kind, after, COUNTED_ROWS).await?;
             (advance.counted, position.counted) = (advance.counted + keys.len() as u64, more_after);
         }
@@ -173,7 +163,7 @@ impl Walk {
                 }
             }
             key.id().clone_into(&mut position.tried);
-            advance.tried += u64::from(is_shown);
+            advance.tried += 1;
         }
         Ok(more_after.map(|after| position.tried = after).is_some())
     }

@@ -13,17 +13,14 @@ use berth_shared::views::release_view::Uses;
 use super::questions::{Question, Tally};
 use crate::entity::erased::{self, Kind, State};
 use crate::entity::indexes::Indexes;
-use crate::entity::script::{Host, Pace};
+use crate::entity::script::{Host, Losses, Pace};
 use crate::entity::{Registry, Timestamp};
-use crate::rehearse::judge::{self, Case, Conversion, Folded, Harm, Outline};
+use crate::rehearse::judge::{self, Case, Conversion, Folded, Harm, Outline, Shift};
 use crate::shard::Shard;
 use crate::shard::executor::migration_step::{SLICE_BYTES, SLICE_EVENTS};
 use crate::shard::messaging::agenda::{self, Removal};
 use crate::shard::state::history::Past;
 use crate::store::{self, EventsPage};
-
-/// The entities that a node looks at for a question that does not need all of them.
-const SAMPLE_SIZE: usize = 256;
 
 type Counts = BTreeMap<String, Uses>;
 
@@ -37,8 +34,7 @@ pub(super) struct Search {
     outlines: Arc<[Outline; 2]>,
     /// Those of the proposed kind.
     indexes: Option<Arc<Indexes>>,
-    looked_at: usize,
-    has_found_harm: bool,
+    losses: Arc<Losses>,
     /// No further slice of a history is replayed after this time.
     until: BootInstant,
     seams: Seams,
@@ -62,14 +58,15 @@ impl Search {
         seams: &Seams,
     ) -> Option<Self> {
         let (old, new) = (serving.get(kind)?, proposed.get(kind)?);
+        let scripts = old.script().zip(new.script());
+        let losses = scripts.map_or_default(|(old, new)| Losses::between(old.definition(), new.definition()));
         Some(Self {
             question,
             serving: old.clone(),
             proposed: new.clone(),
-            outlines: Arc::new([Outline::of(&**old, serving), Outline::of(&**new, proposed)]),
+            outlines: Arc::new(judge::outlines(kind, [serving, proposed])?),
             indexes: proposed.indexes(kind).cloned(),
-            looked_at: 0,
-            has_found_harm: false,
+            losses: Arc::new(losses),
             until,
             seams: seams.clone(),
         })
@@ -91,16 +88,9 @@ impl Search {
             || shard.migrations().iter().any(|(kind, _)| kind == self.kind())
     }
 
-    /// True if further entities cannot change whether the deployment needs consent.
-    pub(super) fn has_enough(&self) -> bool {
-        let is_settled = self.question == Question::Timers
-            || (matches!(self.question, Question::FirstTimers | Question::Expiry) && self.has_found_harm);
-        is_settled && self.looked_at >= SAMPLE_SIZE
-    }
-
     /// Tries the state with which a deleted entity would return, unless that is lost.
     pub(super) async fn try_deleted(
-        &mut self,
+        &self,
         shard: &Arc<Shard>,
         (key, tombstone): (&EntityKey, Version),
         counts: &mut Counts,
@@ -117,19 +107,18 @@ impl Search {
 
     /// Adds the entity to `counts`, unless it returns an error.
     pub(super) async fn try_entity(
-        &mut self,
+        &self,
         shard: &Arc<Shard>,
         (key, version): (&EntityKey, Version),
         state: State,
         counts: &mut Counts,
     ) -> Result<(), Stop> {
-        self.looked_at += 1;
         let is_outdated = |kind: &Arc<dyn Kind>| kind.script().is_some_and(|script| script.is_outdated(&state));
         let (is_left_behind, needs_migration) = (is_outdated(&self.serving), is_outdated(&self.proposed));
         // Between them, `Migration` and `Indexes` compute the index rows of each entity once.
         if matches!(
             (self.question, needs_migration),
-            (Question::Migration | Question::Undeletion, false) | (Question::Indexes, true)
+            (Question::Migration | Question::Undeletion, false) | (Question::Indexes | Question::Values, true)
         ) {
             return Ok(());
         }
@@ -147,8 +136,7 @@ impl Search {
                 self.count(counts, tally, &failure(key, &error));
             }
             Err(Stop::Failed(error))
-                if matches!(self.question, Question::FirstTimers | Question::Timers | Question::Expiry)
-                    && !needs_migration =>
+                if matches!(self.question, Question::Timers | Question::Expiry) && !needs_migration =>
             {
                 self.count(counts, Tally::DueFails, &failure(key, &error));
             }
@@ -189,14 +177,26 @@ impl Search {
         let (rewritten, newly_unique): (Vec<_>, Vec<_>) =
             harm.unclaimed.keys().map(String::as_str).partition(|field| self.outlines[0].may_be_unique(field));
 
+        let of_shift = |shift: Option<Shift>| match shift {
+            Some(Shift::AtOnce) => (Tally::Harmed, Vec::new()),
+            Some(Shift::Earlier) => (Tally::Fine, vec![question.count(kind, Tally::Earlier)]),
+            Some(Shift::Later) => (Tally::Fine, vec![question.count(kind, Tally::Later)]),
+            None => (Tally::Fine, Vec::new()),
+        };
+
         Ok(match question {
-            Question::FirstTimers | Question::Timers if harm.rings_at_once => (Tally::Harmed, Vec::new()),
-            Question::Expiry if harm.expires_at_once && !self.is_held(shard, key, &state) => {
-                (Tally::Harmed, Vec::new())
+            Question::Timers => of_shift(harm.timer),
+            Question::Expiry if harm.expiry == Some(Shift::AtOnce) && self.is_held(shard, key, &state) => {
+                of_shift(Some(Shift::Earlier))
+            }
+            Question::Expiry => of_shift(harm.expiry),
+            Question::Guard if harm.is_unguarded => (Tally::Harmed, Vec::new()),
+            Question::Values => {
+                let lost = judge::lost_values(&self.losses, &self.serving.state_json(stored)?);
+                (Tally::Fine, lost.map(|(loss, pointer)| question.count(kind, Tally::Lost(loss)) + &pointer).collect())
             }
             Question::Migration => {
-                let loss = question.count(kind, if harm.has_empty_field { Tally::Misplaced } else { Tally::Dropped });
-                let losses = harm.dropped.keys().map(|pointer| format!("{loss}{pointer}"));
+                let losses = harm.dropped.keys().map(|pointer| question.count(kind, Tally::Dropped) + pointer);
                 let rewritten = rewritten.first().map(|_| question.count(kind, Tally::Rewritten));
                 let disclosed = self.disclosures(stored, &state, read)?;
                 (Tally::Fine, losses.chain(rewritten).chain(omitting()).chain(disclosed).collect())
@@ -242,29 +242,31 @@ impl Search {
     /// Runs only the scripts that the question is about, and has the results judged. Blocks.
     fn harm(&self, stored: &State, migrated: &State) -> Result<Harm, Stop> {
         let (serving, proposed, now_micros) = (&self.serving, &self.proposed, self.seams.clock.wall_micros());
-        let mut old = Folded { state: serving.state_json(stored)?, due_micros: None, expiry_micros: None };
-        let mut new = Folded { state: proposed.state_json(migrated)?, ..old };
+        let mut old = Folded::new(serving.state_json(stored)?);
+        let mut new = Folded::new(proposed.state_json(migrated)?);
 
-        // The owner ends a migration by setting the entity's timer, so that fails with either function.
-        if matches!(self.question, Question::Migration | Question::FirstTimers | Question::Timers) {
-            // Not `due_at`, which would leave the proposed code's time with a state that serves.
-            new.due_micros = proposed.due(migrated)?.map(|(at, _)| at.as_micros());
-        }
-        if matches!(self.question, Question::Migration | Question::Expiry) {
-            new.expiry_micros = proposed.expires_at(migrated)?.map(Timestamp::as_micros);
-        }
-
-        // The serving code matters only for a time that has come. If it fails, it has named no time.
-        if new.due_micros.is_some_and(|at| at <= now_micros) {
-            // A deployment of an earlier release may have had the same `due`, without setting the timer.
-            let script = serving.script().filter(|script| script.definition().renews_timers);
-            old.due_micros = script.and_then(|script| script.due_at(stored).ok()?).map(Timestamp::as_micros);
-        }
-        if new.expiry_micros.is_some_and(|at| at <= now_micros) {
-            old.expiry_micros = match serving.expires_at(stored) {
-                Err(error) if error.is_passing() => return Err(Stop::Unfinished),
-                expiry => expiry.unwrap_or_default().map(Timestamp::as_micros),
-            };
+        // Not `due_at`, which would leave the proposed code's time with a state that serves.
+        let due = |kind: &dyn Kind, state: &State| kind.due(state).map(|due| due.map(|(at, _)| at.as_micros()));
+        let expiry = |kind: &dyn Kind, state: &State| kind.expires_at(state).map(|at| at.map(Timestamp::as_micros));
+        match self.question {
+            // The owner ends a migration by setting the entity's timer, so that fails with either function.
+            Question::Migration => {
+                due(&**proposed, migrated)?;
+                expiry(&**proposed, migrated)?;
+            }
+            Question::Timers => {
+                [old.due_micros, new.due_micros] =
+                    times(due(&**serving, stored), due(&**proposed, migrated), now_micros)?;
+            }
+            Question::Expiry => {
+                [old.expiry_micros, new.expiry_micros] =
+                    times(expiry(&**serving, stored), expiry(&**proposed, migrated), now_micros)?;
+            }
+            Question::Guard => {
+                new.is_guarded = is_guarded(&**proposed, migrated)?;
+                old.is_guarded = new.is_guarded || is_guarded(&**serving, stored)?;
+            }
+            _ => {}
         }
 
         Ok(judge::harm(&Case {
@@ -278,9 +280,28 @@ impl Search {
         }))
     }
 
-    pub(super) fn count(&mut self, counts: &mut Counts, tally: Tally, example: &str) {
-        self.has_found_harm |= tally == Tally::Harmed;
+    pub(super) fn count(&self, counts: &mut Counts, tally: Tally, example: &str) {
         add(counts, self.question.count(self.kind(), tally), example);
+    }
+}
+
+type Time = Result<Option<u64>, erased::Error>;
+
+/// The times of the serving and the proposed code. If the serving code fails, only a time that has come is a change.
+fn times(old: Time, new: Time, now_micros: u64) -> Result<[Option<u64>; 2], Stop> {
+    match (old, new) {
+        (Err(error), _) | (_, Err(error)) if error.is_passing() => Err(Stop::Unfinished),
+        (Ok(old), new) => Ok([old, new?]),
+        (Err(_), Ok(new)) => Ok([new.filter(|at| *at > now_micros), new]),
+        (Err(_), Err(_)) => Ok([None, None]),
+    }
+}
+
+/// A guard that fails objects too. Blocks.
+fn is_guarded(kind: &dyn Kind, state: &State) -> Result<bool, Stop> {
+    match kind.deletable(state) {
+        Err(error) if error.is_passing() => Err(Stop::Unfinished),
+        result => Ok(!result.unwrap_or(false)),
     }
 }
 

@@ -10,6 +10,7 @@ use crate::rollbacks::{KEY, Shop, accepting, with};
 
 const OWNER: &str = "allow.read({ in: 'owner' })";
 const STAFF: &str = "allow.read({ claim: 'role', value: 'staff' })";
+const FIX: &str = "commands: { set: all, fix: all }, decide: { set, fix: set }";
 /// Gives the kind `slip` the further field `extra`, and shows it.
 const EXTRA: &str = "state: t.object({ ...fields, extra: t.optional(t.any()) }), shownState: ['title', 'extra']";
 /// Replays the hidden `boss` into the shown `title`.
@@ -52,7 +53,7 @@ async fn with_one_slip() -> Shop {
 }
 
 /// The names that the release still needs.
-async fn consents(shop: &Shop, release: Value) -> Vec<String> {
+pub(crate) async fn consents(shop: &Shop, release: Value) -> Vec<String> {
     let changes: Vec<Value> = serde_json::from_str(&shop.deploy(with(release, "dryRun", json!(true))).await).unwrap();
     changes.iter().filter_map(|change| Some(change["accept"].as_str()?.to_owned())).collect()
 }
@@ -69,7 +70,9 @@ async fn each_new_access_has_a_name() {
         ("shownState: ['title', 'cents']".to_owned(), "state/cents"),
         ("shownEvents: ['noted', 'set']".to_owned(), "events/set"),
         ("shownPast: true".to_owned(), "past"),
-        ("expiresAt: undefined".to_owned(), "no-expiry"),
+        ("expiresAt: undefined".to_owned(), "later-expiry"),
+        ("erasing: ['set']".to_owned(), "erasing/set"),
+        (format!("{FIX}, access: [{OWNER}, allow.run(['fix'], 'id')]"), "run/fix/id"),
         (format!("access: [{OWNER}.shows({{ state: ['cents'] }})]"), "read/in:owner/state/cents"),
         (format!("access: [{OWNER}.shows({{ events: ['set'] }})]"), "read/in:owner/events/set"),
         ("stateVersion: 1, migrate: (old) => ({ ...old, owner: old.boss })".to_owned(), "members/owner"),
@@ -93,11 +96,10 @@ async fn each_new_access_has_a_name() {
 async fn harmless_releases_need_no_consent() {
     let shop = with_one_slip().await;
     let new_event = "events: { set: all, noted: note, paid: note }, evolve: { ...evolve, paid: (it) => it }";
-    let new_command = "commands: { set: all, fix: all }, decide: { set, fix: set }";
     for more in [
         EXTRA.to_owned(),
         format!("{new_event}, shownEvents: ['noted', 'paid']"),
-        format!("{new_command}, access: [{OWNER}, allow.run(['fix'], {{ in: 'owner' }})]"),
+        FIX.to_owned(),
         format!("shownState: [], access: [{OWNER}.shows({{ state: ['title'] }})]"),
         "access: [allow.read({ in: 'owner' }, { claim: 'role', value: 'staff' })]".to_owned(),
         "stateVersion: 1, migrate: 'replay'".to_owned(),
@@ -174,13 +176,113 @@ async fn creating_below_stored_entities_needs_consent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_internal_command_is_not_new() {
-    let commands = "commands: { set: all, fix: all }, decide: { set, fix: set }";
-    let shop = with_one_slip().await;
-    shop.deploy(slip(&format!("{commands}, internal: ['fix']"))).await;
+async fn commands_open_only_with_consent() {
+    let open = |command: &str| {
+        slip(&format!("{FIX}, access: [{OWNER}, allow.run(['fix'], 'anyone')]").replace("fix", command))
+    };
+    let shop = Shop::start(|_| {}).await;
+    shop.deploy(open("fix")).await;
+    store_slip(&shop).await;
 
-    let open = slip(&format!("{commands}, access: [{OWNER}, allow.run(['fix'], 'anyone')]"));
-    assert_eq!(consents(&shop, open).await, ["slip/run/fix/anyone"]);
+    shop.deploy(slip("")).await;
+    assert_eq!(consents(&shop, open("fix")).await, ["slip/run/fix/anyone"], "a rollback");
+
+    shop.deploy(slip(&format!("{FIX}, internal: ['fix']"))).await;
+    for command in ["fix", "renamed"] {
+        assert_eq!(consents(&shop, open(command)).await, [format!("slip/run/{command}/anyone")]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_relative_runs_commands_only_with_consent() {
+    let shop = with_one_slip().await;
+    for (name, expected) in [("slip.remark", &["slip.remark/run/set/new"][..]), ("remark", &[])] {
+        let mut release = slip("");
+        let other = slip(&format!("name: '{name}', access: [{OWNER}, allow.run(['set'], 'new')]"));
+        release["modules"]["other.js"] = other["modules"]["slip.js"].clone();
+        assert_eq!(consents(&shop, release).await, expected, "{name}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_returning_kind_is_asked_about_everything() {
+    let rules = "access: [allow.run(['set'], 'id')], shownState: [], shownEvents: []";
+    let guarded = format!("{rules}, deletable: () => false");
+    let shop = Shop::start(|_| {}).await;
+    shop.deploy(slip(&guarded)).await;
+    store_slip(&shop).await;
+    shop.deploy(json!({ "modules": {}, "remove": ["slip"] })).await;
+
+    for (more, expected) in [
+        (format!("{guarded}, access: [allow.run(['set'], 'anyone')]"), &["slip/run/set/anyone"][..]),
+        (format!("{guarded}, access: []"), &["slip/no-rules"]),
+        (rules.to_owned(), &["slip/run/set/id", "slip/deletable"]),
+        (format!("{guarded}, access: [{OWNER}], shownPast: true"), &["slip/read/in:owner", "slip/past"]),
+    ] {
+        assert_eq!(consents(&shop, slip(&more)).await, expected, "{more}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wider_bodies_and_replies_need_consent() {
+    let release = |body: &str, reply: &str| {
+        slip(&format!(
+            "commands: {{ set: all, fix: t.object({{ {body} }}) }}, decide: {{ set, fix: () => ({{}}) }},
+            reply: t.nullable(t.object({{ {reply} }})), access: [{OWNER}, allow.run(['fix'], {{ in: 'owner' }})]"
+        ))
+    };
+    let shop = Shop::start(|_| {}).await;
+    shop.deploy(release("cents: t.optional(t.integer())", "")).await;
+    store_slip(&shop).await;
+    shop.deploy(release("", "")).await;
+
+    assert_eq!(consents(&shop, release("title: t.optional(text)", "")).await, [""; 0]);
+    assert_eq!(consents(&shop, release("cents: t.optional(t.number())", "")).await, ["slip/run/fix/body/cents"]);
+    assert_eq!(consents(&shop, release("", "boss: text")).await, ["slip/reply/boss"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_longer_retention_of_shown_events_needs_consent() {
+    let shop = Shop::start(|_| {}).await;
+    shop.deploy(slip("retention: { for: '1d' }")).await;
+    store_slip(&shop).await;
+
+    for more in ["", "retention: { for: '2d' }"] {
+        assert_eq!(consents(&shop, slip(more)).await, ["slip/longer-retention"], "{more}");
+    }
+    assert_eq!(consents(&shop, slip("shownEvents: []")).await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn renamed_members_need_no_consent() {
+    let family = |field: &str, migration: &str| {
+        let source = format!(
+            r#"import {{ allow, kind, t }} from "berth";
+            const names = t.array(t.string());
+            const define = (name, state, initial, who, more) => kind({{ name, state, initial, commands: {{ set: state }},
+                events: {{ set: state }}, decide: {{ set: (_, data) => ({{ events: [{{ type: "set", data }}] }}) }},
+                evolve: {{ set: (_, data) => data }}, ...more,
+                access: [allow.read(who), allow.run(["set"], who), allow.delete(who)] }});
+            define("club", t.object({{ {field}: names, guests: names }}), {{ {field}: [], guests: [] }}, {{ in: "{field}" }},
+                {{ shownState: ["{field}"], {migration} }});
+            define("club.post", t.object({{}}), {{}}, {{ in: "@club.{field}" }}, {{}});"#
+        );
+        json!({ "modules": { "club.js": source } })
+    };
+    let renaming = |people: &str| {
+        family("people", &format!("stateVersion: 1, migrate: (old) => ({{ people: {people}, guests: old.guests }})"))
+    };
+    let shop = Shop::start(|_| {}).await;
+    shop.deploy(family("members", "")).await;
+    assert_eq!(shop.run("club/a/set", json!({ "members": ["key:ops"], "guests": ["key:eve"] })).await.status, 200);
+    assert_eq!(shop.run("club.post/a/1/set", json!({})).await.status, 200);
+
+    let widening = consents(&shop, renaming("[...old.members, ...old.guests]")).await;
+    assert!(widening.contains(&"club/members/people".to_owned()), "{widening:?}");
+
+    let changes = shop.deploy(renaming("old.members")).await;
+    assert!(!changes.contains("goes away"), "{changes}");
+    shop.0.until("the member reads on", async || shop.status("GET", "club.post/a/1", &[KEY]).await == 200).await;
 }
 
 #[tokio::test(start_paused = true)]

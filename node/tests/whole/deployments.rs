@@ -9,6 +9,7 @@ use berth_node::entity::script::{GUARDED_SOURCE, STRICT_MODULE};
 use berth_node::entity::{Registry, Timestamp};
 use berth_shared::auth::{self, ApiKey};
 use berth_shared::views::deployment_view::{DeploymentView, Refusal, Upload};
+use berth_shared::views::release_view::Proposal;
 use berth_testkit::TestCluster;
 use berth_testkit::http::ask;
 use serde_json::{Value, json};
@@ -44,7 +45,7 @@ fn admin_key() -> ApiKey {
     ApiKey { name: "ops".to_owned(), hash, roles: vec!["admin".to_owned()], ..ApiKey::default() }
 }
 
-async fn deploy(cluster: &TestCluster, upload: Upload) -> DeploymentView {
+async fn deploy(cluster: &TestCluster, upload: impl Into<Proposal>) -> DeploymentView {
     let view = cluster.gateways[0].deploy(upload).await.unwrap();
     assert!(view.complete, "{view:?}");
     view
@@ -86,7 +87,9 @@ async fn deployments_reach_halves_and_late_nodes() {
     deploy(&cluster, upload(TALLY, 1, 0)).await;
     assert_eq!(add(&cluster, 12).await, 1);
     cluster.stop(2).await;
-    assert_eq!(deploy(&cluster, upload(TALLY, 2, 1)).await.deployment.unwrap().number, 2);
+    // The shards of that node have no owner yet.
+    let untried = Proposal { accept: vec!["tally/untried".to_owned()], ..upload(TALLY, 2, 1).into() };
+    assert_eq!(deploy(&cluster, untried).await.deployment.unwrap().number, 2);
     assert_eq!(deploy(&cluster, upload(TALLY, 2, 1)).await.deployment.unwrap().number, 2, "the same modules again");
     cluster.run(2).await.unwrap();
     cluster.join().await;
@@ -126,7 +129,8 @@ async fn a_repaired_migration_runs_again() {
     add(&cluster, 6).await;
     add(&cluster, 2).await;
     let broken = TALLY.replace("migrate: (old) => (", "migrate: (old) => old.total > 1 ? old.no.such : (");
-    let view = deploy(&cluster, upload(&broken, 2, 1)).await;
+    let accept = vec!["tally/migrate".to_owned()];
+    let view = deploy(&cluster, Proposal { accept, ..upload(&broken, 2, 1).into() }).await;
     assert_eq!(view.shards.iter().flat_map(|shard| &shard.migrations).map(|pass| pass.failed).sum::<u64>(), 2);
     assert_eq!((view.errors[0].file.as_deref(), view.errors[0].line), (Some("tally.js"), Some(12)));
     assert_eq!(

@@ -7,8 +7,8 @@ use std::path::Path;
 
 use berth_node::config::{Config, Restore};
 use berth_node::entity::{Registry, Timestamp};
-use berth_shared::views::deployment_view::Upload;
 use berth_shared::views::recovery_view::RecoveryView;
+use berth_shared::views::release_view::Proposal;
 use berth_testkit::TestCluster;
 use berth_testkit::http::Answer;
 use futures_util::future::join_all;
@@ -52,8 +52,9 @@ async fn start(configure: impl FnMut(&mut Config)) -> TestCluster {
 }
 
 async fn deploy(cluster: &TestCluster, source: String) {
-    let upload = Upload { modules: [("a.js".to_owned(), source)].into(), remove: Vec::new() };
-    assert!(cluster.gateways[0].deploy(upload).await.unwrap().complete);
+    let accept = vec!["team.seat/migrate".to_owned()];
+    let proposal = Proposal { modules: [("a.js".to_owned(), source)].into(), accept, ..Proposal::default() };
+    assert!(cluster.gateways[0].deploy(proposal).await.unwrap().complete);
 }
 
 async fn post(cluster: &TestCluster, path: &str, body: Value) -> Answer {

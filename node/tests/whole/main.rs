@@ -23,6 +23,7 @@ mod findings;
 mod footprint;
 mod full_disks;
 mod growth;
+mod harms;
 mod histories;
 mod issuers;
 mod lifecycle;

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::rollbacks::{Shop, order, with};
+use crate::rollbacks::{Shop, accepting, order, with};
 
 /// A cart and its parcels. The command `set` replaces a state. `pack` has the schema of a library, which refuses unknown fields.
 const KINDS: &str = r#"import { kind, t } from "berth";
@@ -52,9 +52,11 @@ async fn rolled_back(is_development: bool) -> Shop {
         accepted(&shop, &format!("cart/{pad}/set"), cart(pad, 1)).await;
     }
     for is_dry_run in [true, false] {
-        let changes = shop.deploy(with(release("", ""), "dryRun", json!(is_dry_run))).await;
+        let changes = shop.deploy(with(accepting(release("", ""), "cart/drop"), "dryRun", json!(is_dry_run))).await;
         assert!(changes.contains("keep these newer fields: state.deposit"), "{changes}");
-        assert!(changes.contains("even for another owner: state.lines[].gift, state.saved[].gift"), "{changes}");
+        for pointer in ["/lines/*/gift", "/saved/*/gift"] {
+            assert_eq!(changes.contains(&format!("does not know {pointer}")), !is_development, "{changes}");
+        }
     }
     shop
 }
@@ -133,7 +135,8 @@ async fn a_union_keeps_fields_of_two_releases() {
     shop.deploy(paid_by("")).await;
     shop.deploy(paid_by("fee: t.optional(t.integer())")).await;
     shop.put("a", json!({ "paid": { "by": "card", "fee": 1 } })).await;
-    assert!(shop.deploy(paid_by("")).await.contains("another form of their union: state.profile.paid.fee"));
+    shop.refuses(paid_by(""), "--accept order/drop/profile/paid/fee").await;
+    shop.deploy(accepting(paid_by(""), "order/drop")).await;
     shop.deploy(paid_by("tip: t.optional(t.integer())")).await;
     shop.put("a", json!({ "paid": { "by": "card", "fee": 1, "tip": 2 } })).await;
     assert_eq!(shop.put("a", json!({})).await["paid"], json!({ "by": "card", "fee": 1, "tip": 2 }));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::rollbacks::{Shop, order, with};
+use crate::rollbacks::{Shop, accepting, order, with};
 
 async fn warnings(shop: &Shop, release: Value) -> Vec<String> {
     let changes: Vec<Value> = serde_json::from_str(&shop.deploy(with(release, "dryRun", true.into())).await).unwrap();
@@ -60,10 +60,10 @@ async fn ignoring_a_pending_field_needs_consent() {
         order("", &members)
     };
     shop.deploy(release("internal")).await;
-    assert!(warnings(&shop, release("hidden")).await.concat().contains("may still send: internal"));
+    assert!(warnings(&shop, release("hidden")).await.concat().contains("body.internal is gone"));
 
     shop.put("a", json!({})).await;
-    shop.refuses(release("hidden"), "for order/b may lose values").await;
+    shop.refuses(release("hidden"), "for order/b may be parked").await;
     shop.refuses(order("", "commands: { put: t.object({}) }"), "for order/b may be parked").await;
     shop.deploy(with(release("hidden"), "accept", json!(["order/commands/put"]))).await;
 }
@@ -154,7 +154,7 @@ async fn trials_name_the_values_that_vanish() {
     let mobile = "mobile: t.optional(t.string())";
     shop.refuses(release(mobile, ""), "--accept order/drop/profile/phone").await;
     assert!(!warnings(&shop, release(mobile, "mobile: profile.phone")).await.concat().contains("nowhere"));
-    assert!(shop.deploy(release("", "")).await.contains("/profile/phone appears nowhere"));
+    assert!(shop.deploy(accepting(release("", ""), "order/drop")).await.contains("/profile/phone appears nowhere"));
 }
 
 #[tokio::test(start_paused = true)]

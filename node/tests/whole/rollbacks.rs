@@ -102,7 +102,8 @@ async fn earlier_files_return_after_a_new_field_was_used() {
     shop.put("a", json!({ "coupon": "x" })).await;
     assert_eq!(shop.profile("a", &[KEY]).await, json!({ "n": 1, "coupon": "x" }));
 
-    let changes = shop.deploy(shop.admin("GET", "/v1/deployments/1", &Value::Null).await.json()).await;
+    let first = shop.admin("GET", "/v1/deployments/1", &Value::Null).await.json();
+    let changes = shop.deploy(accepting(first, "order/drop/profile/coupon")).await;
     assert!(
         changes.contains("the files of deployment 1") && changes.contains("state.profile.coupon is not in its schema"),
         "{changes}"
@@ -119,7 +120,7 @@ async fn earlier_files_return_after_a_new_field_was_used() {
     shop.refuses(order("other: t.optional(t.string())", ""), "state.profile.note is gone").await;
 
     let migrating = order("", "stateVersion: 1, migrate: ({ profile }) => ({ profile: { n: profile.n } })");
-    let changes = shop.deploy(migrating).await;
+    let changes = shop.deploy(accepting(migrating, "order/drop")).await;
     assert!(
         changes.contains("from 0 to 1, which cannot be undone") && changes.contains("must handle them"),
         "{changes}"
@@ -216,7 +217,7 @@ async fn a_default_that_was_rolled_back_can_be_corrected() {
         assert_eq!(shop.put(id, json!({})).await["fee"], fee, "{id}");
     }
     shop.deploy(release(60)).await;
-    shop.deploy(order("", "")).await;
+    shop.deploy(accepting(order("", ""), "order/drop")).await;
     assert!(shop.deploy(again(60)).await.contains("older states keep getting 50"));
     assert_eq!(shop.put("idle", json!({})).await["fee"], 50, "going back and forward changes nothing");
 }
@@ -232,7 +233,7 @@ async fn a_migration_gets_only_unchanged_defaults_after_a_rollback() {
         shop.put("a", json!({ "lines": [{}] })).await;
         shop.deploy(lines(tax, "")).await;
         shop.put("b", json!({ "lines": [{ "tax": 5 }] })).await;
-        shop.deploy(lines("", "")).await;
+        shop.deploy(accepting(lines("", ""), "order/drop")).await;
 
         for other in ["tax: t.integer({ default: 7 })", "tax: t.integer()"] {
             let changes = shop.deploy(with(lines(other, &more), "dryRun", json!(true))).await;
@@ -256,7 +257,7 @@ async fn replies_hide_newer_fields_from_end_users() {
     shop.deploy(order("", members)).await;
     shop.deploy(order(COUPON, members)).await;
     shop.put("a", json!({ "coupon": "x" })).await;
-    shop.deploy(order("", members)).await;
+    shop.deploy(accepting(order("", members), "order/drop")).await;
     for (headers, copy) in [(&[KEY][..], json!({ "n": 0 })), (&[], json!({ "n": 0, "coupon": "x" }))] {
         let answer = shop.0.ask("POST", "/v1/entities/order/a/put", headers, "{}").await;
         assert_eq!(answer.json()["reply"], json!({ "copies": [copy], "coupon": "own" }), "{}", answer.text());
@@ -420,7 +421,7 @@ async fn a_command_in_use_goes_only_with_consent() {
     assert!(shop.deploy(with(without("idle"), "ifDeployment", json!(2))).await.contains("the command idle goes away"));
     assert_eq!(shop.deploy(with(without("idle"), "ifDeployment", json!(2))).await, "[]", "a repeated request");
     assert!(shop.deploy(without("refund")).await.contains("such as one for order/b"), "a rollback only warns");
-    shop.deploy(with(only(&["put"]), "accept", json!(["order/commands"]))).await;
+    shop.deploy(with(only(&["put"]), "accept", json!(["order/commands", "order/failing-due"]))).await;
 }
 
 #[tokio::test(start_paused = true)]

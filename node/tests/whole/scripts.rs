@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use berth_node::config::Config;
 use berth_shared::auth::ApiKey;
-use berth_shared::views::deployment_view::Upload;
+use berth_shared::views::release_view::Proposal;
 use berth_testkit::TestCluster;
 use berth_testkit::http::Answer;
 use futures_util::future::join_all;
@@ -53,8 +53,9 @@ async fn start(nodes: usize, source: &str, mut configure: impl FnMut(&mut Config
 }
 
 async fn deploy(cluster: &TestCluster, source: &str) {
-    let upload = Upload { modules: [("a.js".to_owned(), source.to_owned())].into(), remove: Vec::new() };
-    assert!(cluster.gateways[0].deploy(upload).await.unwrap().complete);
+    let modules = [("a.js".to_owned(), source.to_owned())].into();
+    let proposal = Proposal { modules, accept: vec!["list".to_owned()], ..Proposal::default() };
+    assert!(cluster.gateways[0].deploy(proposal).await.unwrap().complete);
 }
 
 async fn post(cluster: &TestCluster, path: &str, body: Value) -> Answer {

@@ -47,14 +47,15 @@ async fn a_broken_migration_leaves_old_code_serving() {
     assert!(shop.deploy(with(failing(0), "dryRun", json!(true))).await.contains(r#""accept":"order/migrate""#));
     assert_eq!(shop.put("a", json!({})).await["n"], 1);
 
-    let partly = shop.deploy(failing(2)).await;
+    shop.refuses(failing(2), "--accept order/migrate").await;
+    let partly = shop.deploy(accepting(failing(2), "order/migrate")).await;
     assert!(partly.contains("fails for 1 of 2 tried") && partly.contains("order/b: order.js:"), "{partly}");
     assert!(shop.deploy(failing(3)).await.contains("fails for 1 of 1 tried"), "a repair only warns");
     assert!(!shop.deploy(failing(9)).await.contains("fails"));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_named_index_makes_partial_migrations_need_consent() {
+async fn a_failing_migration_names_the_harm_to_families() {
     let shop = Shop::start(|_| {}).await;
     let release = |more: &str| {
         let lines = format!(
@@ -82,7 +83,7 @@ async fn a_named_index_makes_partial_migrations_need_consent() {
     }
     let unnamed = release(&format!("indexes: [{{ on: ['@tenant', 'n'] }}], {}", failing(2)));
     let warned = shop.deploy(with(unnamed, "dryRun", json!(true))).await;
-    assert!(warned.contains("fails for 1 of 2 tried") && !warned.contains("order.line/migrate"), "{warned}");
+    assert!(warned.contains("fails for 1 of 2 tried") && !warned.contains("in their families"), "{warned}");
     shop.deploy(with(partial, "accept", json!(["order.line/migrate"]))).await;
     assert!(!shop.deploy(release(&format!("{index}, {}", failing(9)))).await.contains("fails"));
 }
@@ -98,7 +99,8 @@ async fn overdue_timers_return_with_their_code() {
 
     shop.deploy(order("", "")).await;
     shop.put("a", json!({ "n": 1 })).await;
-    assert!(shop.deploy(order("", &format!("{DUE} /* repaired */"))).await.contains("1 of 1 tried entities overdue"));
+    shop.refuses(order("", DUE), "1 of 1 tried entities overdue").await;
+    shop.deploy(accepting(order("", DUE), "order/timers")).await;
     shop.await_expiry("order").await;
 }
 

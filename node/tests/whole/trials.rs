@@ -8,7 +8,7 @@ use berth_shared::views::trial_view::{Advance, Cursor, Position, Progress};
 use serde_json::json;
 
 use crate::failed_migrations::{INDEX, MIGRATIONS, release};
-use crate::rollbacks::{Shop, with};
+use crate::rollbacks::{Shop, accepting, with};
 
 /// A round in which the search `s` has found one entity, and has reached this id or its end.
 fn advance(part: Part, reached: Option<&str>) -> Advance {
@@ -52,8 +52,11 @@ async fn a_failing_due_is_named() {
     shop.tag("marked", json!(["bad"])).await;
 
     let due = "due: ({ tags }) => { if (tags.includes('bad')) throw new Error('no date'); return null; }";
-    let changes = shop.deploy(release(&format!("{INDEX}, {due}"))).await;
+    let failing = release(&format!("{INDEX}, {due}"));
+    shop.refuses(failing.clone(), "--accept order.line/failing-due").await;
+    let changes = shop.deploy(accepting(failing, "order.line/failing-due")).await;
     assert!(changes.contains("`due` fails for 1 of the tried entities") && changes.contains("no date"), "{changes}");
+    shop.deploy(release(&format!("{INDEX}, {due} /* Its failure is not the next release's doing. */"))).await;
 }
 
 #[test]

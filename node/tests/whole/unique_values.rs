@@ -143,7 +143,7 @@ async fn wanted_and_migrated_values_are_claimed() {
         let migrate = format!("(old) => old.email === '{failing}' ? 0 : {{ ...old, email: old.email.toLowerCase() }}");
         script("wanted", &format!("unique, stateVersion: 1, migrate: {migrate}"))
     };
-    let accepted = |release| with(release, "accept", json!(["user/unique"]));
+    let accepted = |release| with(release, "accept", json!(["user/unique", "user/migrate"]));
     shop.refuses(lowering("Cy"), "changes a unique value in 1 of the tried entities, such as user/ann").await;
     shop.deploy(accepted(lowering("Cy"))).await;
     assert!(await_claims(&shop.0).await.contains("migrated: user/cy"));

@@ -36,7 +36,7 @@ const UPLOAD_MAX: Duration = Duration::from_secs(90);
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Coverage {
     AllEntities,
-    /// As many as fit into five seconds. A rollback is urgent, and its trial can only warn.
+    /// As many as fit into five seconds.
     OneRound,
 }
 

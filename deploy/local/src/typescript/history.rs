@@ -35,7 +35,7 @@ pub(crate) struct RollbackArguments {
     /// A number from `berth deployments`. By default, the deployment before the present one.
     #[arg(value_name = "NUMBER")]
     number: Option<u64>,
-    /// A change that is intended, by the name in a refusal. Only new access to stored data, or its removal, needs it. May be repeated.
+    /// A change that is intended, by the name in a refusal. With KIND/untried, the trial ends after five seconds. May be repeated.
     #[arg(long, value_name = "NAME")]
     accept: Vec<String>,
     #[command(flatten)]
@@ -71,7 +71,9 @@ pub(crate) async fn roll_back(
         (None, None) => format!("this command if you add `{wanted} --if-deployment {present}`"),
     };
     let release = Release::of(proposal.clone());
-    cluster.upload(&proposal, Coverage::OneRound, options, |mistake| release.show(mistake), &again).await
+    let is_urgent = accept.iter().any(|name| name.ends_with("/untried"));
+    let coverage = if is_urgent { Coverage::OneRound } else { Coverage::AllEntities };
+    cluster.upload(&proposal, coverage, options, |mistake| release.show(mistake), &again).await
 }
 
 async fn modules(cluster: &Cluster, deployments: &[Kept], number: u64) -> anyhow::Result<Modules> {

@@ -4,19 +4,15 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
-use super::bodies::{ignored_fields, may_be_refused, refusal};
+use super::bodies::{command_refusal, may_be_refused, overlooked_fields};
 use super::manifest::Kept;
-use super::newer::{self, Field};
-use super::{Definition, Failure, Manifest, Migrate, Modules, Origins, STRICT_MODULE, Terms, field_types, widening};
+use super::{
+    Definition, Failure, Manifest, Migrate, Modules, Origins, STRICT_MODULE, Terms, field_types, newer, widening,
+};
 use crate::Registry;
 
 /// Limit on the names in one sentence.
 const NAMES_MAX: usize = 10;
-/// The subjects in `--accept KIND/subject` of the changes that remove stored data.
-const FORGET: &str = "forget";
-const RETENTION: &str = "retention";
-/// The first segments of the subjects that give end users more of the stored data.
-const NEW_ACCESS: [&str; 9] = ["delete", "events", "members", "no-expiry", "no-rules", "past", "read", "run", "state"];
 /// The digits of the hash with which the chart ends a name.
 const HASH_DIGITS: usize = 12;
 
@@ -32,8 +28,10 @@ pub struct Change {
 }
 
 impl Change {
-    /// The subject in `--accept KIND/subject` of an expiry that deletes stored entities at once.
+    /// The subjects in `--accept KIND/subject` of the changes that remove stored entities or events.
     pub const EXPIRY: &str = "expiry";
+    pub const FORGET: &str = "forget";
+    pub const RETENTION: &str = "retention";
 
     pub fn note(kind: &str, text: impl Into<String>) -> Self {
         Self { kind: Some(kind.to_owned()), text: text.into(), is_warning: false, accept: None }
@@ -119,11 +117,10 @@ impl Change {
         (hash.len() == HASH_DIGITS && hash.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(name)
     }
 
-    /// True if even a rollback needs consent for the change with this name, because it removes stored data for good, or gives
-    /// end users more of it.
-    pub fn binds_rollbacks(name: &str) -> bool {
-        let subject = name.split('/').nth(1).unwrap_or_default();
-        matches!(subject, FORGET | RETENTION | Self::EXPIRY) || NEW_ACCESS.contains(&subject)
+    /// True if a rollback needs no consent for the change with this name. It parks pending work, which goes on when its
+    /// command returns.
+    pub fn spares_rollbacks(name: &str) -> bool {
+        name.split('/').nth(1) == Some("commands")
     }
 }
 
@@ -153,7 +150,7 @@ impl Manifest {
             let Some(after) = self.kinds.get(kind).filter(|after| !after.is_removed) else { continue };
             let is_stricter = |name: &&String| {
                 let schemas = before.commands.get(*name).zip(after.commands.get(*name));
-                schemas.is_some_and(|(old, new)| may_be_refused(old, new))
+                schemas.is_some_and(|(old, new)| command_refusal(old, new).is_some())
             };
             all.extend(before.commands.keys().filter(is_stricter).map(|name| (kind.as_str(), name.as_str())));
         }
@@ -182,7 +179,7 @@ fn of_forgetting(kind: &str, before: &Definition, after: &Definition, terms: &Te
          deleted already",
         millis / 1000
     );
-    terms.may_have_entities(kind).then(|| Change::to_accept(kind, FORGET, text))
+    terms.may_have_entities(kind).then(|| Change::to_accept(kind, Change::FORGET, text))
 }
 
 /// A new or shorter retention also applies to the events that are stored already.
@@ -193,7 +190,7 @@ fn of_retention(kind: &str, before: &Definition, after: &Definition, terms: &Ter
     };
     let text = format!("the retention removes {removed}, which cannot be undone");
     let needs_consent = terms.may_have_entities(kind);
-    Some(if needs_consent { Change::to_accept(kind, RETENTION, text) } else { Change::warning(kind, text) })
+    Some(if needs_consent { Change::to_accept(kind, Change::RETENTION, text) } else { Change::warning(kind, text) })
 }
 
 fn of_members(kind: &str, before: Option<&Definition>, after: &Definition, terms: &Terms) -> Vec<Change> {
@@ -247,33 +244,17 @@ fn of_members(kind: &str, before: Option<&Definition>, after: &Definition, terms
     changes
 }
 
-/// Names every field that `after` no longer knows, and says whether it is safe.
-pub(super) fn of_newer_fields(kind: &str, before: &Definition, after: &Definition) -> impl Iterator<Item = Change> {
+/// Names the fields that `after` no longer knows, and that are safe. The others are among the [`Losses`](super::Losses).
+pub(super) fn of_newer_fields(kind: &str, before: &Definition, after: &Definition) -> Option<Change> {
     let fields = newer::between(&before.state, &after.state);
-    let paths = |applies: fn(&Field) -> bool| {
-        let paths: BTreeSet<&str> = fields.iter().filter(|it| applies(it)).map(|it| it.path.as_str()).collect();
-        (!paths.is_empty()).then(|| Vec::from_iter(paths).join(", "))
-    };
-    let changes = [
-        paths(|it| !it.is_nested && !it.is_in_union)
-            .map(|paths| Change::note(kind, format!("states keep these newer fields: {paths}"))),
-        paths(|it| it.is_nested).map(|paths| {
-            let rule = "an object loses these newer fields if `evolve` builds it anew, and keeps them if `evolve` changes or \
-                copies it, even for another owner";
-            Change::warning(kind, format!("{rule}: {paths}"))
-        }),
-        paths(|it| it.is_in_union).map(|paths| {
-            let rule = "Berth cannot keep these newer fields if `evolve` changes to another form of their union";
-            Change::warning(kind, format!("{rule}: {paths}"))
-        }),
-    ];
-    changes.into_iter().flatten()
+    let kept = fields.iter().filter(|it| !it.is_nested && !it.is_in_union).map(|it| &it.path);
+    Some(Change::note(kind, format!("states keep these newer fields: {}", names(kept)?)))
 }
 
 /// The changes that only a rehearsal can judge.
 fn risks(before: &Definition, after: &Definition) -> Vec<String> {
     let stricter = before.commands.iter().filter(|_| !before.is_removed).filter_map(|(name, old)| {
-        let cause = refusal(old, after.commands.get(name)?)?;
+        let cause = command_refusal(old, after.commands.get(name)?)?;
         Some(format!("clients and pending messages may send bodies that are refused now: {name}, where {cause}"))
     });
     let migrates = after.state_version > before.state_version && after.migrate == Migrate::Function;
@@ -292,7 +273,7 @@ fn risks(before: &Definition, after: &Definition) -> Vec<String> {
 /// The commands that accept and ignore fields which they had before, each with the list of all those fields.
 fn ignored_by_command<'a>(before: &'a Definition, after: &Definition) -> Vec<(&'a str, String)> {
     let each = before.commands.iter().filter_map(|(name, old)| {
-        let fields = Vec::from_iter(ignored_fields(old, after.commands.get(name).filter(|new| *new != old)?));
+        let fields = Vec::from_iter(overlooked_fields(old, after.commands.get(name).filter(|new| *new != old)?));
         (!fields.is_empty()).then(|| (name.as_str(), fields.join(", ")))
     });
     each.collect()

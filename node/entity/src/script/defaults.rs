@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use berth_types::field_path::{FieldPath, Step};
 use berth_types::schema::Schema;
 
+use super::places::Path;
 use super::widening::members;
 use crate::json::push_segment;
 
@@ -97,6 +98,10 @@ impl Filled {
     pub(super) fn path(&self) -> String {
         let steps = self.names().map(|step| step.map_or("[]".to_owned(), |name| format!(".{name}")));
         format!("state{}.{}", steps.collect::<String>(), self.name)
+    }
+
+    pub(super) fn place(&self) -> Path {
+        self.names().chain([Some(self.name.as_str())]).map(|name| name.map(str::to_owned)).collect()
     }
 
     /// The fields that lead to its object. `None` stands for [`Turn::Each`].

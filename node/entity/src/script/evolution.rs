@@ -48,12 +48,15 @@ pub(super) struct Lineage {
     /// The places that stored events may have, although their schemas have lost them, by the events' types.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) former_events: BTreeMap<String, BTreeSet<Path>>,
+    /// The places that clients may still send, although the schemas have lost them, by the commands' names.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) former_bodies: BTreeMap<String, BTreeSet<Path>>,
 }
 
 impl Terms {
     /// True if the change with this name for `--accept` needs no consent, and gets only a warning.
     pub fn only_warns(&self, name: &str) -> bool {
-        self.is_development || (self.is_rollback && !Change::binds_rollbacks(name))
+        self.is_development || (self.is_rollback && Change::spares_rollbacks(name))
     }
 
     /// The rules for the modules.
@@ -125,6 +128,7 @@ pub(super) fn follow(
             Lineage { may_misfit: true, defaults: all.into_iter().collect(), ..Lineage::default() }
         }
     };
+    after.remember_former_bodies(before);
     if has_entities {
         after.remember_former_events(before);
         changes.extend(remember_sources(kind, before, after));
@@ -272,17 +276,12 @@ fn with_schema(before: &Definition, schema: &Value, terms: &Terms) -> Result<Lin
     Ok(lineage)
 }
 
-/// Warnings about the defaults that older states go on getting, or no longer get.
+/// Warnings about the defaults that older states go on getting.
 fn changed_defaults(before: &Definition, after: &Definition) -> Vec<String> {
     let version = after.state_version;
     let warn = |field: &Filled| {
         let (path, now) = (field.path(), field.schema_in(&after.state)?);
         let returns = !field.is_required_by(&before.state);
-        if !field.is_required_by(&after.state) {
-            return (!returns).then(|| {
-                format!("{path} is optional now, so states that have had no event since it was added lose its default")
-            });
-        }
         let kept = after.defaults(version).into_iter().find(|kept| kept.has_place_of(field))?.value;
         if returns && kept != field.value {
             let former = &field.value;

@@ -16,12 +16,14 @@ use serde_json::Value;
 use berth_types::event::EventBody;
 use berth_types::field_path::FieldPath;
 use berth_types::index::TypedField;
+use berth_types::schema::Forms;
 
 use super::defaults::{self, Filled};
 use super::outline::{LARGE_BYTES, Outline};
 use super::pending::Pending;
+use super::places::Path;
 use super::schemas::{self, Schema, Schemas};
-use super::{Code, Definition, Failure, Host, NewerFields, Place, delta, interned};
+use super::{Code, Definition, Failure, Host, NewerFields, Place, bodies, delta, interned};
 use crate::access::{Access, Declared};
 use crate::erased::{Command, CommandError, Error, Kind, State, Verdict};
 use crate::extract::{Fields, Paths};
@@ -50,6 +52,8 @@ pub struct ScriptKind {
     start: &'static [Start],
     endpoints: &'static [&'static str],
     erasing: &'static [&'static str],
+    /// The fields that each command has lost, and that its schema would drop without a word.
+    lost_fields: BTreeMap<String, Vec<Path>>,
 }
 
 /// A command whose body fits its schema.
@@ -126,6 +130,7 @@ impl ScriptKind {
             start: definition.start(),
             endpoints: interned::texts(&definition.endpoints),
             erasing: interned::texts(&definition.erasing),
+            lost_fields: lost_fields(definition),
         })
     }
 
@@ -194,7 +199,21 @@ impl ScriptKind {
     }
 
     fn decode_with(&self, name: &'static str, schema: &Schema, body: &[u8]) -> Result<ScriptCommand, CommandError> {
+        self.refuse_lost_fields(name, body)?;
         schema.compiled.decode_by_value(body, |body| self.decode_as_spelled(name, schema, body))
+    }
+
+    /// A library drops unknown fields, so a client that still sends a renamed one would lose its value.
+    fn refuse_lost_fields(&self, name: &str, body: &[u8]) -> Result<(), CommandError> {
+        let Some((places, schema)) = self.lost_fields.get(name).zip(self.command_schema(name)) else { return Ok(()) };
+        let Ok(value) = serde_json::from_slice::<Value>(body) else { return Ok(()) };
+
+        let forms = Forms::new(schema);
+        let Some(pointer) = places.iter().find_map(|place| bodies::lost_field(&forms, &value, place)) else {
+            return Ok(());
+        };
+        let detail = "the command no longer has this field; update the client, or declare the field again";
+        Err(CommandError::invalid(&format!("{detail} at '{pointer}'"), vec![Violation::new(&pointer, detail.into())]))
     }
 
     fn decode_as_spelled(
@@ -405,6 +424,14 @@ impl Kind for ScriptKind {
     fn upcast_state(&self, version: u32, json: &[u8]) -> Result<State, Error> {
         Ok(State::new(Stored::new(Bytes::copy_from_slice(json), version)))
     }
+}
+
+fn lost_fields(definition: &Definition) -> BTreeMap<String, Vec<Path>> {
+    let each = definition.commands.iter().map(|(name, schema)| {
+        let places = definition.former_body_paths(name).filter(|place| bodies::may_drop(schema, place));
+        (name.clone(), places.cloned().collect::<Vec<_>>())
+    });
+    each.filter(|(_, places)| !places.is_empty()).collect()
 }
 
 /// The value at `place`, without those members of its large objects to which no path leads.

@@ -44,6 +44,9 @@ pub struct Definition {
     /// True if the kind is removed, and had the function `deletable` until then.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub had_guard: bool,
+    /// Likewise for access rules.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) had_rules: bool,
     pub migrate: Migrate,
     /// True if shards make the timers of all entities follow this code. It is set for a kind that was deployed before, and has or has
     /// ever had `due`. Deployments before cluster version 20 lack it, so an upgrade of Berth changes no timer.
@@ -341,6 +344,16 @@ impl Definition {
         self.has_due() || self.renews_timers
     }
 
+    /// True if the kind has access rules, or had some until it was removed.
+    pub fn has_had_rules(&self) -> bool {
+        self.had_rules || !self.access.is_empty()
+    }
+
+    /// Likewise for the function `deletable`.
+    pub fn has_had_guard(&self) -> bool {
+        self.had_guard || self.functions.contains_key("deletable")
+    }
+
     /// The formats that its commands name, but that have no effect.
     pub fn unchecked_formats(&self) -> BTreeSet<String> {
         self.commands.values().flat_map(|schema| violations::unchecked_formats(&libraries::loosened(schema))).collect()
@@ -364,10 +377,11 @@ impl Definition {
 
     /// Keeps what reads and deletions need. Internal commands stay, because unique fields name them.
     fn removed(mut self) -> Self {
+        self.had_rules = self.has_had_rules();
+        self.had_guard = self.has_had_guard();
         self.commands.retain(|name, _| self.internal.contains(name));
         self.access.retain(|rule| matches!(rule, Rule::Read { .. } | Rule::Delete { .. }));
         (self.presence, self.broadcasts) = (None, Map::new());
-        self.had_guard |= self.functions.contains_key("deletable");
         let (functions, start, endpoints, erasing) = Default::default();
         Self { is_removed: true, migrate: Migrate::None, place: None, functions, start, endpoints, erasing, ..self }
     }

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use berth_types::schema::{Forms, Schema};
 
-use super::Definition;
+use super::{Definition, bodies};
 
 /// The names of fields. `None` stands for every item of an array, or every value of a map.
 pub type Path = Vec<Option<String>>;
@@ -40,7 +40,23 @@ pub fn overlap(one: &[Option<String>], other: &[Option<String>]) -> bool {
     one.iter().zip(other).all(|(one, other)| one.is_none() || other.is_none() || one == other)
 }
 
+/// All values at this place.
+pub fn values_at<'a>(value: &'a Value, path: &[Option<String>]) -> Vec<&'a Value> {
+    let inner = |value: &'a Value, name: &Option<String>| match (name, value) {
+        (Some(name), value) => Vec::from_iter(value.get(name)),
+        (None, Value::Array(items)) => items.iter().collect(),
+        (None, Value::Object(members)) => members.values().collect(),
+        (None, _) => Vec::new(),
+    };
+    path.iter().fold(vec![value], |values, name| values.into_iter().flat_map(|value| inner(value, name)).collect())
+}
+
 impl Definition {
+    /// The schemas of the states that have values of a deployment which was rolled back.
+    pub fn former_state_schemas(&self) -> &[Value] {
+        &self.lineage.wider
+    }
+
     /// The places of states that only a deployment which was rolled back has declared.
     pub fn former_state_paths(&self) -> Vec<Path> {
         let paths = self.lineage.wider.iter().flat_map(|wider| lost_paths(wider, &self.state));
@@ -51,6 +67,24 @@ impl Definition {
     /// The places in events of this type that a deployment has taken out of the schema.
     pub fn former_event_paths(&self, event_type: &str) -> Vec<Path> {
         self.lineage.former_events.get(event_type).into_iter().flatten().cloned().collect()
+    }
+
+    /// The places in the body of this command that a deployment has taken out of the schema.
+    pub fn former_body_paths(&self, command: &str) -> impl Iterator<Item = &Path> {
+        self.lineage.former_bodies.get(command).into_iter().flatten()
+    }
+
+    /// Notes the fields of commands that `before` or an earlier definition has declared, and this one lacks.
+    pub(super) fn remember_former_bodies(&mut self, before: &Self) {
+        let mut former = before.lineage.former_bodies.clone();
+        for (name, old) in &before.commands {
+            let Some(new) = self.commands.get(name).filter(|new| *new != old) else { continue };
+            let paths = lost_paths(old, new).into_iter().chain(bodies::dropped_fields(old, new));
+            for path in paths.filter(|path| !path.is_empty()) {
+                former.entry(name.clone()).or_default().insert(path);
+            }
+        }
+        self.lineage.former_bodies = former;
     }
 
     /// Notes the parts of events that `before` or an earlier definition has declared, and this one lacks.

@@ -2,16 +2,18 @@
 //! because a new field inside a shown one is shown too. Pure.
 
 use berth_node_entity::Registry;
-use berth_node_entity::script::places::{Path, new_paths, overlap};
+use berth_node_entity::script::places::{Path, new_paths, overlap, values_at};
 use berth_node_entity::script::{Change, Definition, Terms};
 use berth_shared::field_path::{FieldPath, Step};
 use berth_shared::key::root_kind;
 use berth_shared::schema::{Forms, Schema};
 use serde_json::Value;
 
+use super::protections;
 use crate::difference::named;
 use crate::outline::{Outline, names, own_field};
 use crate::pointer::below;
+use crate::renames;
 use crate::view::View;
 
 /// The event that stands for hidden ones.
@@ -30,13 +32,14 @@ pub(crate) struct Exposure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reach {
     Stored,
-    /// The right to create an entity. Its command can read and change the stored relatives of any kind.
+    /// More of a command. Its code can read and change the stored relatives of any kind, and a new name does not show that
+    /// the code is new.
     Family,
     /// A part of states or events that the earlier release declares, and hides.
     Hidden,
     /// A part that it does not declare.
     Undeclared,
-    /// Only what commands and signals do from now on.
+    /// Nothing that is stored.
     Later,
 }
 
@@ -52,25 +55,26 @@ pub(super) enum Subject {
     Future,
 }
 
-/// The changes that give end users more of the deployed kinds of `before`. Those that reach stored data need consent. It reads
-/// no data, and leaves the values that a migration moves to a [`Conversion`](crate::judge::Conversion).
+/// The changes that give end users more of the deployed kinds, or protect them less. Those that reach stored data need consent.
+/// It reads no data, and leaves the values that a migration moves to a [`Conversion`](crate::judge::Conversion).
 pub fn new_access(before: &Registry, after: &Registry, terms: &Terms) -> Vec<Change> {
     let mut changes = Vec::new();
-    for old in before.iter() {
-        let kind = old.name();
-        let Some((script, new)) = old.script().zip(after.get(kind)) else { continue };
-        let earlier = Outline::of(&**old, before);
-        let later = Outline::of(&**new, after);
+    for new in after.iter().filter(|kind| kind.script().is_some()) {
+        let kind = new.name();
+        let known = renames::outlines(kind, [before, after]).filter(|[earlier, _]| earlier.script.is_some());
+        let is_new = known.is_none();
+        let [earlier, later] = known.unwrap_or_else(|| [Outline::default(), Outline::of(&**new, after)]);
 
         let mut family = before.iter().map(|other| other.name()).filter(|other| root_kind(other) == root_kind(kind));
         let has_family = family.any(|other| terms.may_have_entities(other));
+        let has_own = !is_new && terms.may_have_entities(kind);
 
         for exposure in between(&earlier, &later) {
-            let has_entities = if exposure.reach == Reach::Family { has_family } else { terms.may_have_entities(kind) };
-            let needs_consent =
-                has_entities && exposure.reaches_stored_data(script.definition(), &later, terms.is_rollback);
+            let has_entities = if exposure.reach == Reach::Family { has_family } else { has_own };
+            let needs_consent = has_entities && exposure.reaches_stored_data(&earlier, &later, terms.is_rollback);
             changes.push(match exposure.reach {
                 _ if needs_consent => Change::to_accept(kind, &exposure.name, exposure.text),
+                _ if is_new => continue,
                 Reach::Family | Reach::Later => Change::warning(kind, exposure.text),
                 Reach::Stored | Reach::Hidden | Reach::Undeclared => Change::note(kind, exposure.text),
             });
@@ -81,7 +85,9 @@ pub fn new_access(before: &Registry, after: &Registry, terms: &Terms) -> Vec<Cha
 
 pub(crate) fn between(before: &Outline, after: &Outline) -> Vec<Exposure> {
     let mut found = new_rules(before, after);
-    found.extend(lost_protections(before, after));
+    found.extend(returning_fields(before, after));
+    let lost = protections::lost(before, after).into_iter();
+    found.extend(lost.map(|(name, text)| Exposure { name, text, subject: Subject::All, reach: Reach::Stored }));
     found.extend(View::all(before, after).iter().flat_map(|view| new_parts(view, before)));
 
     // Replies are not filtered. If nobody could run a command before, the new rule is the finding.
@@ -91,39 +97,29 @@ pub(crate) fn between(before: &Outline, after: &Outline) -> Vec<Exposure> {
                 name: format!("reply{}", pointer(&path)),
                 text: format!("end users would newly see {}", part_of("replies", &path)),
                 subject: Subject::Future,
-                reach: Reach::Later,
+                reach: Reach::Family,
             });
         }
     }
     found
 }
 
-fn lost_protections(before: &Outline, after: &Outline) -> impl Iterator<Item = Exposure> {
-    // The roles that everybody has do not reach a removed kind.
-    let has_lost_rules = !before.shown.is_null() && after.shown.is_null() && after.description["removed"] != true;
-    let all = [
-        (
-            before.hides_past && !after.hides_past && after.has_readers(),
-            "past",
-            "end users would newly see past states",
-        ),
-        (
-            before.expires && !after.expires && after.has_readers(),
-            "no-expiry",
-            "without `expiresAt`, end users would go on seeing entities that were to expire",
-        ),
-        (
-            has_lost_rules,
-            "no-rules",
-            "without access rules, a role in `default_roles` or `anonymous_roles` would open all entities with all their fields",
-        ),
-    ];
-    all.into_iter().filter(|(applies, ..)| *applies).map(|(_, name, text)| Exposure {
-        name: name.to_owned(),
-        text: text.to_owned(),
-        subject: Subject::All,
-        reach: Reach::Stored,
-    })
+/// The fields that a deployment has taken out of a command which end users run, and that the command takes again.
+fn returning_fields(before: &Outline, after: &Outline) -> Vec<Exposure> {
+    let Some(script) = &before.script else { return Vec::new() };
+
+    let mut found = Vec::new();
+    for command in names(&before.shown["commands"]) {
+        let [old, new] = [before, after].map(|outline| Forms::new(&outline.shown["commands"][command]));
+        let is_former = |path: &Path| script.former_body_paths(command).any(|former| overlap(former, path));
+        found.extend(new_paths(old, new).into_iter().filter(is_former).map(|path| Exposure {
+            name: format!("run/{command}/body{}", pointer(&path)),
+            text: format!("end users could again send {}", part_of(&format!("the command {command:?}"), &path)),
+            subject: Subject::Future,
+            reach: Reach::Family,
+        }));
+    }
+    found
 }
 
 /// The fields and events that the view gains.
@@ -174,12 +170,13 @@ impl Exposure {
     }
 
     /// The files of a rollback have served before, so they may have stored all that they declare.
-    fn reaches_stored_data(&self, before: &Definition, after: &Outline, is_rollback: bool) -> bool {
+    fn reaches_stored_data(&self, before: &Outline, after: &Outline, is_rollback: bool) -> bool {
+        let script = before.script.as_ref();
         let (path, former) = match (self.reach, &self.subject) {
             (Reach::Stored | Reach::Family, _) => return true,
             (Reach::Later, _) | (_, Subject::All | Subject::Future) => return false,
-            (_, Subject::State(path)) => (path, before.former_state_paths()),
-            (_, Subject::Event(event, path)) => (path, before.former_event_paths(event)),
+            (_, Subject::State(path)) => (path, script.map_or_default(Definition::former_state_paths)),
+            (_, Subject::Event(event, path)) => (path, script.map_or_default(|it| it.former_event_paths(event))),
         };
         let has_values = self.reach == Reach::Hidden || is_rollback || former.iter().any(|it| overlap(it, path));
         has_values && after.has_readers()
@@ -187,15 +184,8 @@ impl Exposure {
 }
 
 /// The first value at this place, other than `null`.
-pub(crate) fn value_at<'a>(value: &'a Value, path: &[Option<String>]) -> Option<&'a Value> {
-    match (path.split_first(), value) {
-        (None, Value::Null) => None,
-        (None, value) => Some(value),
-        (Some((Some(name), rest)), value) => value_at(value.get(name)?, rest),
-        (Some((None, rest)), Value::Array(items)) => items.iter().find_map(|item| value_at(item, rest)),
-        (Some((None, rest)), Value::Object(members)) => members.values().find_map(|member| value_at(member, rest)),
-        (Some((None, _)), _) => None,
-    }
+pub(super) fn value_at<'a>(value: &'a Value, path: &[Option<String>]) -> Option<&'a Value> {
+    values_at(value, path).into_iter().find(|value| !value.is_null())
 }
 
 /// A shown value with its place, for `--show-values`.
@@ -240,21 +230,18 @@ fn new_rules(before: &Outline, after: &Outline) -> Vec<Exposure> {
         };
         let (who, verb) = (who_of(users), verb_of(action));
         let text = format!("{who} could newly {verb}{}", if creates { " to create an entity" } else { "" });
-        let is_new_command = action.strip_prefix("run/").is_some_and(|command| !before.has_command(command));
-        let reach = if is_new_command || action == "signal" {
+        let reach = if action == "signal" {
             Reach::Later
         } else if creates {
             // A narrower rule gains only erased ids, which have no data.
             let mut earlier = before.rules.get(action).into_iter().flatten();
             if earlier.any(|old| narrows_creation(old, users)) { Reach::Later } else { Reach::Family }
+        } else if action.starts_with("run/") {
+            Reach::Family
         } else {
             Reach::Stored
         };
         found.push(Exposure { name: format!("{action}/{users}"), text, subject, reach });
-    }
-    for command in after.erasing().filter(|command| before.erasing().all(|old| old != *command)) {
-        let text = format!("the command {command:?} could newly erase its entity and all below it, for good");
-        found.push(Exposure { name: format!("erasing/{command}"), text, subject: Subject::All, reach: Reach::Later });
     }
     found
 }
@@ -292,7 +279,7 @@ fn name_of(step: Step<'_>) -> Option<String> {
     if let Step::Member(name) = step { Some(name.to_owned()) } else { None }
 }
 
-pub(super) fn pointer(path: &Path) -> String {
+pub(crate) fn pointer(path: &Path) -> String {
     path.iter().fold(String::new(), |pointer, name| below(&pointer, name.as_deref().unwrap_or("*")))
 }
 

@@ -130,11 +130,14 @@ impl Walk<'_> {
             let before = match answers.next() {
                 None => Before::Unknown,
                 Some(None) => Before::Failed(None),
-                Some(Some(protocol::Entity { state, due_micros, expiry_micros })) => Before::Folded(Folded {
-                    state: Box::<str>::from(state).into_boxed_bytes().into(),
-                    due_micros,
-                    expiry_micros,
-                }),
+                Some(Some(protocol::Entity { state, due_micros, expiry_micros, is_guarded })) => {
+                    Before::Folded(Folded {
+                        state: Box::<str>::from(state).into_boxed_bytes().into(),
+                        due_micros,
+                        expiry_micros,
+                        is_guarded,
+                    })
+                }
             };
             let from_snapshot = from_snapshot.map(|(_, from_snapshot)| from_snapshot);
             self.judge(plan, Entity { key, is_deleted: *is_deleted, state, from_snapshot, before })?;

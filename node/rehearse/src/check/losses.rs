@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::exposure::{HIDDEN, further_rules, part_of, pointer, verb_of, who_of};
 use crate::outline::{Outline, names};
+use crate::renames;
 use crate::view::View;
 
 /// Warnings about the deployed kinds of `before` that clients get less of in `after`. It needs no data.
@@ -19,7 +20,7 @@ pub fn lost_access(before: &Registry, after: &Registry) -> Vec<Change> {
     // The removal of a whole kind has a warning of its own.
     for new in after.iter().filter(|kind| kind.script().is_some_and(|script| !script.definition().is_removed)) {
         let Some(old) = before.get(new.name()).filter(|kind| kind.script().is_some()) else { continue };
-        let (earlier, later) = (Outline::of(&**old, before), Outline::of(&**new, after));
+        let Some([earlier, later]) = renames::outlines(new.name(), [before, after]) else { continue };
         let access = old.access().zip(new.access()).map(|(old, new)| [&**old, &**new]);
 
         let queries = earlier.indexes.iter().filter_map(|index| of_index(index, &later.indexes, access));

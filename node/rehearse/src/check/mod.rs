@@ -5,6 +5,7 @@ pub(crate) mod exposure;
 mod histories;
 pub(crate) mod losses;
 mod messages;
+pub(crate) mod protections;
 mod retiring;
 mod scripts;
 mod states;
@@ -15,7 +16,7 @@ use std::sync::Arc;
 
 use berth_node_entity::Registry;
 use berth_node_entity::erased::Kind;
-use berth_node_entity::script::Change;
+use berth_node_entity::script::{Change, Losses};
 use berth_node_storage::record::RowSort;
 use berth_node_storage::store::Rows;
 use berth_shared::key::EntityKey;
@@ -28,7 +29,7 @@ use crate::outline::{Outline, is_system_kind};
 use crate::pages::{PAGE_BYTES, PAGE_ROWS};
 use crate::previous::{Connection, Previous};
 use crate::progress::Progress;
-use crate::{Arguments, Error};
+use crate::{Arguments, Error, renames};
 use exposure::Exposure;
 use timers::Timers;
 
@@ -53,6 +54,8 @@ struct Plan {
     before: Option<Outline>,
     /// The script that a rehearsed deployment replaces.
     replaced: Option<Arc<dyn Kind>>,
+    /// Empty unless a script replaces another.
+    losses: Losses,
     /// Each with its finding, for which entities are the examples.
     exposures: Vec<(Exposure, Finding)>,
     /// Set if the retention is shorter than before. The entities that lose events at once are its examples.
@@ -89,7 +92,7 @@ impl Checks {
             let replaced =
                 replaced.and_then(|kinds| Some((kinds.get(name).filter(|kind| kind.script().is_some())?, kinds)));
             let before = match is_script {
-                true => replaced.map(|(kind, kinds)| Outline::of(&**kind, kinds)),
+                true => replaced.and_then(|(_, old)| renames::outlines(name, [old, &kinds])).map(|[before, _]| before),
                 false => checks
                     .previous
                     .as_ref()
@@ -98,8 +101,10 @@ impl Checks {
                     .cloned(),
             };
             let (outline, replaced) = (Outline::of(&**kind, &kinds), replaced.map(|(kind, _)| kind.clone()));
+            let scripts = before.as_ref().and_then(|before| before.script.as_ref()).zip(outline.script.as_ref());
+            let losses = scripts.map_or_default(|(old, new)| Losses::between(old, new));
             let mut plan =
-                Plan { kind: kind.clone(), outline, before, replaced, exposures: Vec::new(), trimming: None };
+                Plan { kind: kind.clone(), outline, before, replaced, losses, exposures: Vec::new(), trimming: None };
             checks.findings.count(name, 0);
             if checks.compares(&plan) {
                 plan.compare_declarations(arguments, &checks.findings);
@@ -111,8 +116,9 @@ impl Checks {
             checks.plans.insert(name.to_owned(), plan);
         }
         for Change { kind, text, accept, .. } in &checks.combined.changes {
-            // The comparison of the declarations has reported those that bind a rollback too.
-            let accept = accept.as_ref().filter(|name| !Change::binds_rollbacks(name));
+            // The comparison of the declarations has reported these.
+            let is_reported = |name: &str| matches!(name.split('/').nth(1), Some(Change::FORGET | Change::RETENTION));
+            let accept = accept.as_ref().filter(|name| !is_reported(name));
             if let Some((kind, name)) = kind.as_ref().zip(accept).filter(|(it, _)| arguments.includes_kind(it)) {
                 checks.findings.add_to_kind(kind, checks.to_accept(Check::Declaration, text, name));
             }
@@ -126,9 +132,9 @@ impl Checks {
         declarations::to_review(check, text, &format!("{}/{subject}", key.kind()), &self.arguments)
     }
 
-    /// The finding for a change that the cluster refuses without consent, unless it is part of a rollback.
+    /// The finding for a change that the cluster refuses without consent.
     fn to_accept(&self, check: Check, text: &str, name: &str) -> Finding {
-        match self.combined.is_rollback {
+        match self.combined.is_rollback && Change::spares_rollbacks(name) {
             true => Finding::new(Level::Note, check, text),
             false => declarations::to_review(check, text, name, &self.arguments),
         }

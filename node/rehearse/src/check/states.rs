@@ -10,6 +10,7 @@ use berth_shared::key::EntityKey;
 use serde_json::Value;
 
 use super::exposure::{self, Subject};
+use super::protections::DELETABLE;
 use super::{Checks, Plan, Walk};
 use crate::Error;
 use crate::difference::{self, Change, Side, named};
@@ -52,6 +53,9 @@ impl Walk<'_> {
             }
             before = self.before_deployment(plan, key, stored)?;
             outdated = script.is_outdated(stored).then(|| stored.clone());
+            if outdated.is_none() {
+                checks.report_losses(plan, key, &plan.kind.state_json(stored).unwrap_or_default());
+            }
             state = self.migrated(script, key, stored)?;
             state.iter().for_each(|state| checks.find_broken_refinements((plan, script), key, state));
         }
@@ -104,6 +108,11 @@ impl Walk<'_> {
         }
 
         checks.report_values(key, &harm);
+        // A script without the function has a finding for the whole kind.
+        if harm.is_unguarded && (plan.outline.script.is_none() || plan.outline.has_had_guard()) {
+            let text = "`deletable` no longer protects the entity";
+            checks.findings.add(key, checks.review(key, Check::State, text, DELETABLE));
+        }
         checks.find_exposed_state(plan, key, &now);
         self.timers.check_expiry(plan, key, now.expiry_micros, before.map(|old| old.expiry_micros), &harm);
         self.timers.check(plan, key, now.due_micros, before.map(|old| old.due_micros), &harm)
@@ -209,10 +218,18 @@ impl Checks {
         }
     }
 
+    fn report_losses(&self, plan: &Plan, key: &EntityKey, state: &[u8]) {
+        for (loss, pointer) in judge::lost_values(&plan.losses, state) {
+            let text = judge::text_of_loss(loss, &pointer);
+            self.findings
+                .add(key, self.review(key, Check::State, &text, &judge::subject_of_drop(&pointer)).at(&pointer));
+        }
+    }
+
     fn report_values(&self, key: &EntityKey, harm: &Harm) {
         for (pointer, values) in &harm.dropped {
             let text = format!("the value at {} is dropped: the new state has it nowhere", named(pointer));
-            let finding = self.review(key, Check::State, &text, &format!("drop{}", pointer.replace("/*", "")));
+            let finding = self.review(key, Check::State, &text, &judge::subject_of_drop(pointer));
             self.findings.add(key, finding.at(pointer).with_values(values.clone()));
         }
 
@@ -233,7 +250,7 @@ impl Checks {
         let mut former = earlier.difference(&named).flat_map(|field| difference::principals_at(old, field));
         let left_out = former.find(|member| !members.contains(member));
         for field in named.iter().filter(|field| difference::principals_at(new, field).is_empty()) {
-            let lost = difference::principals_at(old, field).pop_first();
+            let lost = difference::principals_at(old, before.stored_name(field)).pop_first();
             if let Some(member) = lost.or(left_out.filter(|_| !earlier.contains(field))) {
                 let text = format!("the migration leaves {field:?} empty, so the rules that name it allow nobody");
                 let finding = self.review(key, Check::Access, &text, &format!("empty/{field}"));

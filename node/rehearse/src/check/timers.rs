@@ -21,7 +21,7 @@ use super::{Checks, PAGE_ROWS, Plan};
 use crate::Error;
 use crate::copy::CopiedShard;
 use crate::findings::{Check, Finding, Level};
-use crate::judge::Harm;
+use crate::judge::{Harm, LATER_EXPIRY, Shift};
 
 /// Limit on the entities of a shard that wait for a scan of its timers.
 const SUSPECTS_MAX: usize = 50_000;
@@ -102,13 +102,15 @@ impl<'a> Timers<'a> {
         };
         let wanted = Wanted { micros, before };
         let is_renewed = self.is_renewed(&*plan.kind, key);
-        let replaced = plan.replaced.as_ref().and_then(|kind| Some(kind.script()?.definition()));
-        let is_back = replaced.is_some_and(|replaced| replaced.has_had_due() && !replaced.has_due());
-        let rings = is_renewed && harm.rings_at_once;
-        if rings && was_future {
-            self.review(key, "a timer that was set for the future rings at once", due, before);
-        } else if rings && !is_back {
-            self.review(key, "a new timer is overdue, and rings at once", due, before);
+        let shift = harm.timer.filter(|shift| is_renewed || *shift == Shift::Later);
+        if let Some(shift) = shift {
+            let text = match shift {
+                Shift::AtOnce if was_future => "a timer that was set for the future rings at once",
+                Shift::AtOnce => "a new timer is overdue, and rings at once",
+                Shift::Earlier => "the timer rings earlier",
+                Shift::Later => "the timer rings later",
+            };
+            self.review(key, text, due, before);
         } else if is_renewed && micros <= self.now_micros && before != Some(due) {
             self.note(key, "the timer is overdue, and runs at once", due, before);
         } else if is_renewed {
@@ -122,9 +124,12 @@ impl<'a> Timers<'a> {
 
     /// Without the previous release, only an expiry before the shard's last record shows that the code has changed.
     pub(super) fn check_expiry(&self, plan: &Plan, key: &EntityKey, expiry: Option<u64>, before: Before, harm: &Harm) {
+        let add = |finding: Finding| self.checks.findings.add(key, finding.with_values(times(expiry, before)));
         let is_earlier = |micros: &u64| before.flatten().is_none_or(|old| *micros < old);
         let Some(micros) = expiry.filter(is_earlier) else {
-            if before.is_some_and(|before| before != expiry) {
+            if harm.expiry == Some(Shift::Later) {
+                add(self.checks.review(key, Check::Timer, "the entity expires later, or never", LATER_EXPIRY));
+            } else if before.is_some_and(|before| before != expiry) {
                 self.note(key, "the entity expires later", expiry, before);
             }
             return;
@@ -133,11 +138,10 @@ impl<'a> Timers<'a> {
         let is_long_overdue = before.is_none()
             && !self.waiting.contains(key)
             && micros.saturating_add(LATENESS_MICROS_MAX) <= self.now_micros;
-        let add = |finding: Finding| self.checks.findings.add(key, finding.with_values(times(expiry, before)));
-        if harm.expires_at_once || is_long_overdue {
+        if harm.expiry == Some(Shift::AtOnce) || is_long_overdue {
             add(self.checks.review(key, Check::Timer, "the entity expires at once", Change::EXPIRY));
-        } else if before.is_some() {
-            self.note(key, "the entity expires earlier", expiry, before);
+        } else if harm.expiry == Some(Shift::Earlier) {
+            add(self.checks.review(key, Check::Timer, "the entity expires earlier", Change::EXPIRY));
         }
         if before.is_some() && !self.is_renewed(&*plan.kind, key) {
             let text =

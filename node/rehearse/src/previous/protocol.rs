@@ -83,6 +83,8 @@ pub(crate) struct Entity {
     pub(crate) due_micros: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) expiry_micros: Option<u64>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_guarded: bool,
 }
 
 pub(crate) fn write_line(mut out: impl Write, mark: &[u8], message: &impl Serialize) -> io::Result<()> {

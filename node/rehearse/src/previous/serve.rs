@@ -65,6 +65,7 @@ fn finish(kind: &dyn Kind, state: &State, history: &History<'_>) -> Option<Entit
         state: protocol::raw(&folded.state).to_owned(),
         due_micros: folded.due_micros,
         expiry_micros: folded.expiry_micros,
+        is_guarded: folded.is_guarded,
     })
 }
 

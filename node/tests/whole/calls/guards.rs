@@ -1,7 +1,7 @@
 //! The guards and erasing commands of script kinds, while calls are pending and states are migrated.
 
 use berth_shared::auth::{self, ApiKey};
-use berth_shared::views::deployment_view::Upload;
+use berth_shared::views::release_view::Proposal;
 use berth_testkit::GatewayConfig;
 use futures_util::future::join;
 
@@ -55,8 +55,9 @@ impl Bank {
                     purge: () => ({{ erase: true, calls: [{{ endpoint: "pay", path: "/purge", body: {{}} }}] }}),
                 }}, {members} }});"#
         );
-        let upload = Upload { modules: [("bank.js".to_owned(), source)].into(), remove: Vec::new() };
-        assert!(self.0.gateways[0].deploy(upload).await.unwrap().complete);
+        let accept = vec!["bank.account/migrate".to_owned()];
+        let proposal = Proposal { modules: [("bank.js".to_owned(), source)].into(), accept, ..Proposal::default() };
+        assert!(self.0.gateways[0].deploy(proposal).await.unwrap().complete);
     }
 
     async fn send(&self, path: &str, body: Value) -> Answer {

@@ -36,7 +36,7 @@ async fn deploy(cluster: &TestCluster, more: &str) {
             access: [allow.run(["say"], "anyone"), allow.read("anyone")],
             shownState: ["owner", "topic"], shownEvents: ["said"], shownPast: true, {more} }});"#
     );
-    let accept = vec!["card/state/doorCode".to_owned(), "card/events/coded".to_owned()];
+    let accept = ["card/state/doorCode", "card/events/coded", "card/migrate"].map(str::to_owned).to_vec();
     let proposal = Proposal { modules: [("card.js".to_owned(), source)].into(), accept, ..Proposal::default() };
     assert!(cluster.gateways[0].deploy(proposal).await.unwrap().complete);
     let is_settled = async || Caller(cluster, "server").status("GET card?order=topic").await == 200;

@@ -14,7 +14,8 @@ use serde_json::{Value, json};
 
 use super::Manifest;
 use crate::Registry;
-pub(super) use paths::{Field, between};
+use paths::Field;
+pub(super) use paths::between;
 
 /// The newer fields of a whole deployment, because a kind also gets the states of its relatives.
 #[derive(Debug, Default)]

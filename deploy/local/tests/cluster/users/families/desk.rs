@@ -58,7 +58,7 @@ const NARROWED: [(&str, &str); 2] = [
 
 fn upload(changes: &[(&str, &str)]) -> Proposal {
     let source = changes.iter().fold(DESK.to_owned(), |source, (from, to)| source.replace(from, to));
-    let accept = ["co/read", "co/state", "co/members", "co.ticket/read", "co.ticket/run"].map(str::to_owned).into();
+    let accept = ["co", "co.ticket/read", "co.ticket/run"].map(str::to_owned).into();
     Proposal { modules: [("desk.js".to_owned(), source)].into(), accept, ..Proposal::default() }
 }
 
@@ -167,8 +167,6 @@ async fn a_failed_migration_of_the_parent_closes_its_children() {
     let cluster = started().await;
     let (alice, bob) = (Caller(&cluster, "alice"), Caller(&cluster, "bob"));
     serve(&cluster, "co/z/add", json!({ "by": 100 })).await;
-    // A migration that fails for all would be refused.
-    serve(&cluster, "co/y/found", json!({})).await;
     deploy(&cluster, &NARROWED).await;
     assert_eq!((reads(alice).await, reads(bob).await), (vec![503; 7], vec![503; 7]));
     let mut watch = bob.watch(json!({ "kind": "co.ticket", "id": "z/1" })).await;

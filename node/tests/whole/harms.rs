@@ -1,0 +1,151 @@
+//! A deployment or rollback that would drop values, break entities or move their times is refused until that is accepted by name.
+
+use serde_json::{Value, json};
+
+use crate::consent::consents;
+use crate::rollbacks::{Shop, accepting, order};
+
+const DAY: u64 = 86_400_000;
+const NO_USERS: &str = "access: [], shownState: []";
+
+/// A shop with the orders `a` and `b`, whose `n` are 1 and 2.
+async fn serving(release: Value) -> Shop {
+    let shop = Shop::start(|_| {}).await;
+    shop.deploy(release).await;
+    shop.put("a", json!({ "n": 1 })).await;
+    shop.put("b", json!({ "n": 2 })).await;
+    shop
+}
+
+#[tokio::test(start_paused = true)]
+async fn moved_times_need_consent() {
+    for (function, earlier, later) in [
+        ("expiresAt: ({ profile: { n } }) => (n > 1 ? AT : null)", "order/expiry", "order/later-expiry"),
+        (
+            "due: ({ profile: { n } }) => (n > 1 && AT ? { at: AT, command: 'put' } : null)",
+            "order/timers",
+            "order/timers",
+        ),
+    ] {
+        for has_users in [true, false] {
+            let shop = Shop::start(|_| {}).await;
+            let in_days = |days: u64| (shop.0.seams.clock.wall_micros() / 1000 + days * DAY).to_string();
+            let release = |at: &str| {
+                order("", &format!("{}, {}", function.replace("AT", at), if has_users { "" } else { NO_USERS }))
+            };
+            let usual = in_days(30);
+            shop.deploy(release(&usual)).await;
+            shop.put("a", json!({ "n": 1 })).await;
+            shop.put("b", json!({ "n": 2 })).await;
+
+            assert_eq!(consents(&shop, release(&format!("({usual} + 0)"))).await, [""; 0], "{function}");
+            assert_eq!(consents(&shop, release(&in_days(1))).await, [earlier], "{function}");
+            shop.refuses(release(&in_days(1)), "earlier for 1 of the tried entities, such as order/b").await;
+            for at in [in_days(60), "null".to_owned()] {
+                assert_eq!(
+                    consents(&shop, release(&at)).await,
+                    Vec::from_iter(has_users.then_some(later)),
+                    "{function}"
+                );
+            }
+
+            shop.deploy(accepting(release(&in_days(60)), later)).await;
+            assert_eq!(consents(&shop, release(&usual)).await, [earlier], "a rollback of {function}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_first_expiry_needs_consent() {
+    let shop = serving(order("", "")).await;
+    assert_eq!(consents(&shop, order("", "expiresAt: () => 7e12")).await, ["order/expiry"]);
+    assert_eq!(consents(&shop, order("", "expiresAt: () => null")).await, [""; 0]);
+    assert_eq!(consents(&shop, order("", "due: () => ({ at: 7e12, command: 'put' })")).await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stopped_timer_holds_up_no_release() {
+    let stopped = "due: () => ({ at: 1e12, command: 'ring' }), commands: { put: t.record(t.any()), ring: t.object({}) }, \
+                   decide: { put, ring: () => ({}) }";
+    let shop = serving(order("", stopped)).await;
+    assert_eq!(consents(&shop, order("note: t.optional(t.string())", stopped)).await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn weaker_guards_need_consent() {
+    let guard = |limit: u32| order("", &format!("deletable: ({{ profile }}) => profile.n < {limit}"));
+    let shop = serving(guard(2)).await;
+    assert_eq!(consents(&shop, guard(1)).await, [""; 0]);
+    shop.refuses(guard(3), "no longer protects 1 of the tried entities, such as order/b").await;
+    for release in [guard(3), order("", "")] {
+        assert_eq!(consents(&shop, release).await, ["order/deletable"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_forgotten_field_needs_consent() {
+    let phone = "phone: t.optional(t.string())";
+    let forgetting = order(phone, "stateVersion: 1, migrate: ({ profile: { n } }) => ({ profile: { n } })");
+    let shop = serving(order(phone, "")).await;
+    assert_eq!(consents(&shop, forgetting.clone()).await, [""; 0]);
+
+    shop.put("b", json!({ "phone": "555" })).await;
+    shop.refuses(forgetting.clone(), "appears nowhere in 1 of the tried entities, such as order/b").await;
+    assert_eq!(consents(&shop, forgetting).await, ["order/drop/profile/phone"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn rollbacks_name_the_nested_fields_in_use() {
+    let later = order("gift: t.boolean({ default: false })", "initial: { profile: { n: 0, gift: false } }");
+    let shop = serving(order("", "")).await;
+    shop.deploy(later).await;
+    shop.put("a", json!({ "gift": false })).await;
+    assert_eq!(consents(&shop, order("", "")).await, [""; 0], "the default returns by itself");
+
+    shop.put("b", json!({ "gift": true })).await;
+    shop.refuses(order("", ""), "in 1 of the tried entities, such as order/b, this code does not know").await;
+    shop.deploy(accepting(order("", ""), "order/drop/profile/gift")).await;
+
+    // No schema of the serving code has the field any more.
+    let forgetting = order("", "stateVersion: 1, migrate: ({ profile: { n } }) => ({ profile: { n } })");
+    assert_eq!(consents(&shop, forgetting).await, ["order/drop/profile/gift"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_optional_field_keeps_its_default_or_needs_consent() {
+    let initial = "initial: { profile: { n: 0, size: 7 } }";
+    let optional = |more: &str| order("size: t.optional(t.integer())", &format!("{initial}, {more}"));
+    let shop = serving(order("", "")).await;
+    shop.deploy(order("size: t.integer({ default: 7 })", initial)).await;
+    shop.put("a", json!({})).await;
+
+    shop.refuses(optional(""), "in 1 of the tried entities, such as order/b, /profile/size becomes optional").await;
+    assert_eq!(consents(&shop, optional("")).await, ["order/drop/profile/size"]);
+
+    shop.deploy(optional("stateVersion: 1, migrate: (old) => old")).await;
+    assert_eq!(shop.put("b", json!({})).await, json!({ "n": 2, "size": 7 }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn commands_refuse_the_fields_that_they_have_lost() {
+    // Like zod, this schema drops the fields that it does not know.
+    let release = |field: &str, note: &str| {
+        let members = format!(
+            "commands: {{ put: {{ type: 'object', properties: {{ {field}: t.integer() }} }} }},
+            decide: {{ put: (state, body) => put(state, {{ n: body.{field} ?? 0 }}) }} /* {note} */"
+        );
+        order("", &members)
+    };
+    let shop = serving(release("n", "")).await;
+
+    for note in ["renamed", "changed again"] {
+        shop.deploy(release("count", note)).await;
+        let refused = shop.run("order/a/put", json!({ "n": 5 })).await;
+        assert!(refused.status == 400 && refused.text().contains("no longer has this field"), "{}", refused.text());
+        assert_eq!(shop.profile("a", &[]).await["n"], 1);
+        shop.put("b", json!({ "count": 5, "other": true })).await;
+    }
+
+    shop.deploy(release("n", "")).await;
+    shop.put("a", json!({ "n": 5 })).await;
+}
