@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::changes::Changes;
+use crate::columns;
 use crate::driver::{BoxFuture, Context, DeadLetters, Invalid, Source, Unfit};
 use crate::erasures::Erasures;
 use crate::mirror::Mirror;
@@ -108,7 +109,8 @@ impl Definition {
     /// Builds only the sources and steps, so that a preview needs no secret of the sink.
     pub(crate) async fn build_for_preview(mut self) -> Result<(Vec<Box<dyn Source>>, Steps), Invalid> {
         self.context.is_preview = true;
-        Ok((self.sources().await?, self.steps()?))
+        let steps = self.steps()?;
+        Ok((self.sources().await?, steps))
     }
 
     async fn sources(&self) -> Result<Vec<Box<dyn Source>>, Invalid> {
@@ -116,7 +118,11 @@ impl Definition {
         for (index, table) in from.iter().enumerate() {
             let below = |invalid| self.below(&format!("from[{index}]"), invalid);
             let (settings, label) = take_label(table, &from[..index]).map_err(below)?;
-            let context = Context { label, ..self.context.clone() };
+            let mut context = Context { label, ..self.context.clone() };
+            if table.get("files").is_some() {
+                let inputs = columns::read_by(&self.settings.steps, &self.settings.to);
+                context.inputs = inputs.map_err(|cause| self.below("steps", Invalid::new("", cause)))?;
+            }
             let source = registry::build(SOURCES, &settings, &context).await.map_err(below)?;
             let name = source.name();
             let is_repeated = |other: &usize| sources[*other].name() == name || overlap(&from[*other], table);

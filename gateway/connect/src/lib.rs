@@ -7,6 +7,7 @@ mod admin;
 mod broker;
 mod changes;
 mod cli;
+mod columns;
 mod commands;
 mod config;
 mod dead_letters;

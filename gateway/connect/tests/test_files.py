@@ -17,6 +17,7 @@ from support import folder, unique
 from harness import until
 
 ADD = """steps = [{ jq = '{kind: "counter", id, command: "add", body: {by: (.by | tonumber)}}' }]"""
+TO_COMMANDS = 'to = { commands = true }\ndead_letters = { folder = "failed" }'
 
 
 def save(path, text):
@@ -91,6 +92,18 @@ class Files(unittest.TestCase):
             save(second, f'{{"id": "{self.name}", "by": 6}}\n')
             until("the changed file stops the flow", lambda: "2.ndjson has changed" in connector.log())
         self.assertEqual(self.added(), [1, 2, 3, 4, 5])
+
+    def test_a_new_file_must_have_the_columns_of_the_steps(self):
+        source = f'from = [{{ files = "{self.folder}" }}]'
+        save(self.folder / "1.csv", f"ID;By\n{self.name};1\n")
+        with self.flow(source, ADD, TO_COMMANDS) as connector:
+            until("the first file is read", self.added)
+            self.assertEqual(connector.stop(), 0)
+        save(self.folder / "2.csv", f"id;by;Paid\n{self.name};2;yes\n")
+        save(self.folder / "3.csv", f"id;by;due\n{self.name};3;yes\n")
+        with self.flow(source, ADD.replace("[", """[{ jq = 'select(.paid != "no")' }, """, 1), TO_COMMANDS) as connector:
+            until("the third file stops the flow", lambda: '3.csv: line 1: the column "paid"' in connector.log())
+        self.assertEqual(self.added(), [1, 2])
 
     def test_an_appended_line_does_not_reread_its_file(self):
         path, line = self.folder / "log.ndjson", f'{{"id": "{self.name}", "by": 1}}\n'

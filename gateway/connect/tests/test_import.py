@@ -50,6 +50,13 @@ class Import(Case):
         first, second = (self.berth.state("document", f"{self.prefix}{number}") for number in (1, 2))
         self.assertEqual((first["zip"], first["note"], second["zip"]), ("01067", 'Zürich\r\n"old"', "12345678901234567890123"))
 
+    def test_a_german_table_needs_no_arithmetic(self):
+        value = '{kwh: (.kwh | tonumber(",")), at: (.zeit | fromdate("%d.%m.%Y %H:%M"; "Europe/Berlin") | todate)}'
+        program = PUT.replace("value:.", f"value: {value}")
+        self.assertIn('the column "kwh"', self.fails("import", self.file("Key;Zeit;Wh\n@1;1.7.2026 12:00;5\n"), "--jq", program))
+        self.succeeds("import", self.file("Key;Zeit;kWh\n@1;1.7.2026 12:00;1.234,5\n"), "--jq", program)
+        self.assertEqual(self.berth.state("document", f"{self.prefix}1"), {"kwh": 1234.5, "at": "2026-07-01T10:00:00Z"})
+
     def test_a_repaired_line_takes_effect_in_its_place(self):
         text = "id,command,cents\n@a,open,\n@b,open,\n@a,deposit,10\n@a,withdraw,{}\n@a,deposit,1000\n@b,deposit,7\n"
         words = ("import", self.file(text.format(500)), "--jq", ACCOUNTS)

@@ -33,6 +33,7 @@ pub use source::{PAGE_BYTES, Page, Reader, Sharing, Source, Unreadable};
 pub use tls::Tls;
 
 use crate::changes::Changes;
+use crate::jq::Inputs;
 use crate::mirror::Mirror;
 
 /// The result of a call to a driver.
@@ -101,6 +102,8 @@ pub struct Context {
     pub(crate) mirror: Mirror,
     /// The text of the flow's jq steps. A name that is not in it comes from a record.
     pub(crate) programs: String,
+    /// The fields that the steps and the sink read from a source's record. Only a source of files is told them.
+    pub(crate) inputs: Inputs,
     pub(crate) changes: Changes,
     /// How long a source that listens at a port keeps idle connections.
     pub(crate) idle_timeout: Duration,
@@ -122,6 +125,7 @@ impl Context {
             incidents: Incidents::new(&flow),
             mirror: Mirror::No,
             programs: String::new(),
+            inputs: Inputs::default(),
             changes: Changes::new(&client),
             idle_timeout: IDLE_TIMEOUT_DEFAULT.0,
             label: None,

@@ -74,6 +74,13 @@ impl Cursor {
 
     /// An unreadable record gets a page of its own, so that it can be repaired if it stops the flow. The page is empty at the end.
     pub(super) fn read(&mut self, limit: usize) -> Result<Page, Error> {
+        // A file that has been read to its end does not stop a flow whose steps need another column by now.
+        if let Err(error) = self.rows.check_columns()
+            && self.has_more()
+        {
+            return Err(fatal(&self.file, &error));
+        }
+
         let (mut page, mut bytes) = (Page::default(), 0);
         while page.records.len() < limit.max(1)
             && page.unreadable.is_empty()
@@ -100,11 +107,18 @@ impl Cursor {
         }
     }
 
+    fn has_more(&mut self) -> bool {
+        self.next_if(|_| false);
+        self.held.is_some()
+    }
+
     fn next_if(&mut self, is_wanted: impl FnOnce(&Row) -> bool) -> Option<Row> {
         match self.held.take().or_else(|| self.rows.next(self.number + 1).transpose())? {
             Ok(row) if is_wanted(&row) => {
                 self.number = row.number;
                 if let Ok(value) = &row.value {
+                    // The digest must not depend on the flow's steps.
+                    let value = row.as_saved.as_ref().unwrap_or(value);
                     self.hasher.update(&row.number.to_le_bytes()).update(value.get().as_bytes());
                 }
                 Some(row)

@@ -40,7 +40,7 @@ impl Reader {
                                 text: text.trim_end().to_owned(),
                             }),
                         };
-                        return Ok(Some(Row { number: line, line, is_item: false, value }));
+                        return Ok(Some(Row { number: line, line, is_item: false, value, as_saved: None }));
                     }
                 }
                 Ok(None)
@@ -90,14 +90,14 @@ impl Items {
                 Ok(text) => text,
                 Err(cause) => {
                     let value = Err(Defect::NotText(cause).flaw(&text::escape(&bytes)));
-                    return Ok(Some(Row { number: self.count, line, is_item: true, value }));
+                    return Ok(Some(Row { number: self.count, line, is_item: true, value, as_saved: None }));
                 }
             };
             let value: Box<RawValue> = serde_json::from_str(text).map_err(|error| {
                 let line = line + (error.line() as u64).saturating_sub(1);
                 Error::new(line, format!("item {} is not JSON: {}", self.count, describe(&error)))
             })?;
-            return Ok(Some(Row { number: self.count, line, is_item: true, value: Ok(value) }));
+            return Ok(Some(Row { number: self.count, line, is_item: true, value: Ok(value), as_saved: None }));
         }
         Ok(None)
     }

@@ -12,6 +12,7 @@ mod growing;
 pub(crate) mod gzip;
 mod json;
 mod layout;
+mod names;
 mod reading;
 mod rows;
 mod sink;

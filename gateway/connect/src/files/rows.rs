@@ -12,6 +12,7 @@ use serde::Deserialize;
 use super::text::{Defect, Text};
 use super::{Format, json, table};
 use crate::driver::Json;
+use crate::jq::Inputs;
 
 /// Limit on one record. A step may split it, so it is above the limit on commands.
 pub(super) const RECORD_BYTES_MAX: usize = 8 << 20;
@@ -37,6 +38,9 @@ pub(crate) struct Options {
     /// CSV: keeps an apostrophe before text that looks like a formula, for a file that was exported with this flag.
     #[arg(long)]
     pub(crate) no_apostrophes: bool,
+    /// The fields that are read from each record.
+    #[arg(skip)]
+    pub(crate) inputs: Inputs,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, clap::ValueEnum)]
@@ -76,6 +80,8 @@ pub(crate) struct Row {
     /// True in a JSON array and among indented values, where records may share a line.
     pub(super) is_item: bool,
     pub(crate) value: Result<Json, Flaw>,
+    /// The value with the header's own spelling, if that differs from the program's.
+    pub(super) as_saved: Option<Json>,
 }
 
 /// A record's place in its file, for messages.
@@ -131,6 +137,13 @@ impl Rows {
     /// True if reading can go on after the end of the text, once whole lines have been appended.
     pub(super) fn has_lines(&self) -> bool {
         !matches!(self.0, Reader::Json(json::Reader::Items(_)))
+    }
+
+    /// Fails if the file is a table whose header does not fit [`Options::inputs`]. Its records can still be read and compared, but
+    /// must not be used.
+    pub(crate) fn check_columns(&self) -> Result<(), Error> {
+        let Reader::Table(reader) = &self.0 else { return Ok(()) };
+        reader.misfit.clone().map_or(Ok(()), Err)
     }
 
     /// Tells the user that text above the header is not read.

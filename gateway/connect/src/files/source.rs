@@ -81,13 +81,14 @@ struct FolderReader {
 pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<dyn Source>, Invalid> {
     let Settings { files, format, encoding, delimiter, header_line, columns, complete, apostrophes } = settings;
     let no_apostrophes = apostrophes == Some(false);
+    let inputs = context.inputs.clone();
     // `./in/` and `in` must have the same ledgers.
     let path: PathBuf = files.components().filter(|part| *part != std::path::Component::CurDir).collect();
     let path = if path.as_os_str().is_empty() { files } else { path };
     let folder = blake3::hash(path.as_os_str().as_encoded_bytes()).to_hex();
     Ok(Box::new(Files {
         path: path.into(),
-        options: Arc::new(Options { format, encoding, delimiter, header_line, columns, no_apostrophes }),
+        options: Arc::new(Options { format, encoding, delimiter, header_line, columns, no_apostrophes, inputs }),
         client: context.client.clone(),
         ledger_prefix: format!("{}/{}/", context.flow, &folder[..8]),
         is_preview: context.is_preview,

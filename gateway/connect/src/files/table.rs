@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 use super::cells::{RawRow, Splitter, extent};
 use super::layout::{self, Layout};
 use super::text::{Input, Text};
-use super::{Error, Flaw, Options, Row, formula};
+use super::{Error, Flaw, Options, Row, formula, names};
 
 const STRAY_QUOTE: &str =
     "a quoted cell goes on after its closing quote; close the cell, or double the quotes inside it";
@@ -23,6 +23,9 @@ pub(super) struct Reader {
     splitter: Splitter<Input>,
     header: Header,
     pub(super) layout: Layout,
+    /// The fields in the program's spelling, if that differs from the header's.
+    respelled: Option<Vec<String>>,
+    pub(super) misfit: Option<Error>,
     /// True unless the user has described the table.
     doubts_totals: bool,
 }
@@ -57,7 +60,12 @@ impl Reader {
             None => Header::default(),
         };
         let doubts_totals = options.header_line.is_none() && options.columns.is_empty();
-        Ok(Self { splitter, header, layout, doubts_totals })
+
+        let fitted = names::fit(&header.fields, &options.inputs);
+        let misfit = fitted.as_ref().err().filter(|_| !header.fields.is_empty());
+        let misfit = misfit.map(|cause| Error::new(layout.lines_before + 1, cause));
+        let respelled = fitted.ok().filter(|fields| *fields != header.fields);
+        Ok(Self { splitter, header, layout, respelled, misfit, doubts_totals })
     }
 
     /// Returns the next record that begins on line `first` or later.
@@ -68,8 +76,9 @@ impl Reader {
             }
             if let Some(cause) = found.not_text.filter(|_| !found.has_stray_quote) {
                 let value = Err(Flaw { cause: cause.to_owned(), text: self.splitter.text() });
-                return Ok(Some(Row { number: line, line, is_item: false, value }));
+                return Ok(Some(Row { number: line, line, is_item: false, value, as_saved: None }));
             }
+            let mut as_saved = None;
             let value = match found.has_stray_quote {
                 true => Err(STRAY_QUOTE.to_owned()),
                 false => match self.splitter.split(found)? {
@@ -78,7 +87,11 @@ impl Reader {
                         Err("this looks like a row of totals; empty it, or give the header line if it is a record"
                             .to_owned())
                     }
-                    cells => self.header.object(cells),
+                    cells => {
+                        as_saved =
+                            self.respelled.as_ref().and_then(|_| self.header.object(&self.header.fields, cells).ok());
+                        self.header.object(self.respelled.as_ref().unwrap_or(&self.header.fields), cells)
+                    }
                 },
             };
             let value = match value {
@@ -88,7 +101,7 @@ impl Reader {
                 }
                 value => value.map_err(|cause| Flaw { cause, text: self.splitter.text() }),
             };
-            return Ok(Some(Row { number: line, line, is_item: false, value }));
+            return Ok(Some(Row { number: line, line, is_item: false, value, as_saved }));
         }
         Ok(None)
     }
@@ -128,8 +141,8 @@ impl Header {
         self.names.len() > 1 && cells.iter().take(extent(cells)).map(str::trim).eq(&self.names)
     }
 
-    fn object(&self, cells: &StringRecord) -> Result<Box<RawValue>, String> {
-        let (wanted, found) = (self.fields.len(), cells.len());
+    fn object(&self, fields: &[String], cells: &StringRecord) -> Result<Box<RawValue>, String> {
+        let (wanted, found) = (fields.len(), cells.len());
         if found < wanted {
             return Err(format!("the row has {found} of the {wanted} cells that the header names"));
         }
@@ -140,7 +153,7 @@ impl Header {
         let values =
             cells.iter().map(|cell| plain(if self.is_padded { cell.trim() } else { cell }, self.keeps_apostrophes));
         let mut json = Vec::new();
-        let written = serde_json::Serializer::new(&mut json).collect_map(self.fields.iter().zip(values));
+        let written = serde_json::Serializer::new(&mut json).collect_map(fields.iter().zip(values));
         written.and_then(|()| serde_json::from_slice(&json)).map_err(|error| error.to_string())
     }
 }

@@ -80,6 +80,34 @@ fn every_way_of_saving_a_table_gives_the_same_records() {
 }
 
 #[test]
+fn a_header_fits_the_program_or_names_its_lack() {
+    let read = |code: &str, header: &str| {
+        let options = Options { inputs: crate::jq::Outline::of(code).inputs, ..Options::default() };
+        let text = format!("{header}\n1,x\n");
+        let rows = Rows::open(Box::new(Cursor::new(text.clone())), Path::new("a.csv"), &options).unwrap();
+        rows.check_columns().map_err(|error| error.to_string())?;
+        Ok::<_, String>(read_with("a.csv", text, &options)?.remove(0).1)
+    };
+    for (code, header, expected) in [
+        ("{id, city}", "ID,City", json!({ "id": "1", "city": "x" })),
+        (r#".["Straße"], .["Gerät"]"#, "STRASSE,gera\u{308}t", json!({ "Straße": "1", "Gerät": "x" })),
+        (".city? // .note?", "Id,CITY", json!({ "Id": "1", "city": "x" })),
+        (".city // .City", "id,City", json!({ "id": "1", "City": "x" })),
+        (".a, .A", "A,a", json!({ "A": "1", "a": "x" })),
+    ] {
+        assert_eq!(read(code, header), Ok(expected), "{code}");
+    }
+    for (code, header, cause) in [
+        ("{id, city}", "id,town", r#"line 1: the column "city" is read, but the file has only "id", "town""#),
+        (".city // .place", "id,town", r#""city" or "place""#),
+        (".city", "City,CITY", r#"both "City" and "CITY""#),
+    ] {
+        let refusal = read(code, header).unwrap_err();
+        assert!(refusal.contains(cause), "{refusal}");
+    }
+}
+
+#[test]
 fn utf16_without_a_mark_needs_its_encoding() {
     let little = utf16("Straße\nZürich\n", u16::to_le_bytes);
     let big = utf16("Straße\nZürich\n", u16::to_be_bytes);

@@ -71,9 +71,10 @@ struct Cursor {
 }
 
 impl Input {
-    pub(super) fn open(path: PathBuf, options: Options, jq: Option<String>) -> anyhow::Result<Self> {
+    pub(super) fn open(path: PathBuf, mut options: Options, jq: Option<String>) -> anyhow::Result<Self> {
         let program =
             jq.as_deref().map(Jq::compile).transpose().map_err(anyhow::Error::msg).context("--jq is wrong")?;
+        options.inputs = program.as_ref().map_or_default(|program| program.outline().inputs.clone());
         let cannot_read = || format!("cannot read {}", path.display());
         let file = match (path.as_os_str() == "-", is_stream(&path)) {
             (true, _) => spool(io::stdin())?,
@@ -114,9 +115,11 @@ impl Input {
         stamp(&self.file).ok() != Some(self.stamp)
     }
 
-    /// Fails if the file's layout cannot be recognised. Otherwise returns what the user should know about it.
+    /// Fails if the file's layout cannot be recognised, or it lacks a column. Otherwise returns what the user should know about it.
     pub(super) fn inspect(&self) -> Result<Option<String>, files::Error> {
-        Ok(self.rows(Arc::default())?.notice())
+        let rows = self.rows(Arc::default())?;
+        rows.check_columns()?;
+        Ok(rows.notice())
     }
 
     /// Covers everything that decides the commands. While it stays the same, they need not be calculated to compare them.

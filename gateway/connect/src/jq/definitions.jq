@@ -7,6 +7,7 @@ def _optional_slice(whole; $from; $to): whole | if . != null then .[$from:$to]? 
 def have_literal_numbers: true;
 def have_decnum: true;
 def tonumber: _tonumber;
+def tonumber($mark): _local_number($mark);
 def toarray: if isarray then . else [.] end;
 def add(f): reduce f as $item (null; . + $item) | _whole;
 def add: add(.[]);
@@ -35,6 +36,8 @@ def join($separator): _join($separator);
 def trimstr($edge): ltrimstr($edge) | rtrimstr($edge);
 def todateiso8601: strftime("%Y-%m-%dT%H:%M:%SZ");
 def todate: todateiso8601;
+def fromdate($format; $zone; $choice): _local_time($format; $zone; $choice);
+def fromdate($format; $zone): fromdate($format; $zone; null);
 
 def _replace($old; $new): . / $old | _join($new);
 def _row(escape; $separator):

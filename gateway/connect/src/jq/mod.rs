@@ -4,6 +4,8 @@
 //! `pool` starts the workers, and `worker` is their main function. The other modules run only in a worker: `program` drives the
 //! library jaq, and `rewrite`, `natives` and `definitions.jq` correct it where it differs from jq.
 
+mod inputs;
+mod local;
 mod natives;
 mod numbers;
 mod outline;
@@ -19,6 +21,7 @@ mod worker;
 
 use std::collections::VecDeque;
 
+pub(crate) use inputs::Inputs;
 pub(crate) use outline::{Members, Outline};
 pub(crate) use pool::WORKERS_MAX;
 use serde::{Deserialize, Serialize};

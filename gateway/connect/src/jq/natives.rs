@@ -9,12 +9,12 @@ use jaq_std::ValT as _;
 
 use super::program::Counted;
 use super::regex::Search;
-use super::{numbers, paths, size};
+use super::{local, numbers, paths, size};
 
 #[expect(clippy::redundant_closure_for_method_calls, reason = "a method's path is not general over the lifetime")]
 pub(super) fn all() -> impl Iterator<Item = Fun<Counted>> {
     let (filter, value) = (|| Bind::Fun(()), || Bind::Var(()));
-    let plain: [Filter<RunPtr<Counted>>; 18] = [
+    let plain: [Filter<RunPtr<Counted>>; 20] = [
         ("_add", v(2), |call| calculate(call, |left, right| left + right)),
         ("_subtract", v(2), |call| calculate(call, |left, right| left - right)),
         ("_multiply", v(2), |call| calculate(call, numbers::multiply)),
@@ -23,6 +23,12 @@ pub(super) fn all() -> impl Iterator<Item = Fun<Counted>> {
         ("_floor", v(0), |call| bome(Ok(numbers::rounded(call.1, f64::floor)))),
         ("_ceil", v(0), |call| bome(Ok(numbers::rounded(call.1, f64::ceil)))),
         ("_tonumber", v(0), |call| bome(numbers::parse(call.1))),
+        ("_local_number", v(1), |call| unary(call, |value, mark| local::number(value, &mark))),
+        ("_local_time", v(3), |mut call| {
+            let choice = call.0.pop_var();
+            let zone = call.0.pop_var();
+            bome(local::time(&call.1, &call.0.pop_var(), &zone, &choice))
+        }),
         ("_join", v(1), |call| unary(call, join)),
         ("_modify", [filter(), filter()].into(), |call| box_once(modify(call))),
         ("_setpath", v(2), |mut call| {

@@ -170,7 +170,7 @@ fn check_conditions<'t>(mut conditions: impl Iterator<Item = &'t Tree<'t>>) -> R
     }
 }
 
-fn constant(term: &Tree<'_>) -> Option<String> {
+pub(super) fn constant(term: &Tree<'_>) -> Option<String> {
     let Term::Str(None, parts) = term else { return None };
     let text = |part: &StrPart<&str, _>| match part {
         StrPart::Str(text) => Some((*text).to_owned()),
@@ -189,7 +189,7 @@ fn is_assignment(condition: &Term<&str>) -> bool {
     }
 }
 
-pub(super) fn children<'t, 's>(term: &'t mut Term<&'s str>) -> Vec<&'t mut Term<&'s str>> {
+fn children<'t, 's>(term: &'t mut Term<&'s str>) -> Vec<&'t mut Term<&'s str>> {
     match term {
         Term::Id | Term::Recurse | Term::Num(_) | Term::Break(_) | Term::Var(_) | Term::Arr(None) => Vec::new(),
         Term::Arr(Some(inner)) | Term::Neg(inner) | Term::Label(_, inner) => vec![inner],

@@ -62,6 +62,50 @@ fn results_are_those_of_jq() {
 }
 
 #[test]
+fn numbers_follow_their_decimal_mark() {
+    let read = |text: &str, mark: &str| run(&format!("tonumber({mark:?})"), &serde_json::to_string(text).unwrap());
+    for (text, mark, expected) in [
+        ("1.234,50", ",", "1234.50"),
+        (" −1\u{a0}234\u{a0}567 ", ",", "-1234567"),
+        ("12.345.678.901.234.567.890", ",", "12345678901234567890"),
+        (",5", ",", "0.5"),
+        ("1,5E+3", ",", "1.5E+3"),
+        ("1'234.5", ".", "1234.5"),
+        ("12,34,567", ".", "1234567"),
+    ] {
+        assert_eq!(read(text, mark).as_deref(), Ok(expected), "{text}");
+    }
+    for text in ["1.5", "0.125", "1234.567", "1,234.5", "1,2,3", "1.234.5", "12 €", "-", ""] {
+        assert!(read(text, ",").is_err_and(|cause| cause.contains("decimal mark")), "{text}");
+    }
+}
+
+#[test]
+fn local_times_need_one_meaning() {
+    let read = |text: &str, arguments: &str| run(&format!("fromdate({arguments}) | todate"), &format!("{text:?}"));
+    let berlin = r#""%d.%m.%Y %H:%M"; "Europe/Berlin""#;
+    for (text, arguments, expected) in [
+        ("31.12.2026 23:59", berlin, "2026-12-31T22:59:00Z"),
+        ("1.7.2026 0:30", berlin, "2026-06-30T22:30:00Z"),
+        ("25.10.2026 02:30", &format!(r#"{berlin}; "earlier""#), "2026-10-25T00:30:00Z"),
+        ("25.10.2026 02:30", &format!(r#"{berlin}; "later""#), "2026-10-25T01:30:00Z"),
+        ("7/4/26", r#""%m/%d/%y"; "America/New_York""#, "2026-07-04T04:00:00Z"),
+        ("2026-07-04 12:00 +0900", r#""%F %R %z"; "UTC""#, "2026-07-04T03:00:00Z"),
+    ] {
+        assert_eq!(read(text, arguments), Ok(format!("{expected:?}")), "{text}");
+    }
+    for (text, arguments, cause) in [
+        ("25.10.2026 02:30", berlin, "occurs twice"),
+        ("29.03.2026 02:30", berlin, "is skipped"),
+        ("31.12.26 23:59", berlin, "too few digits"),
+        ("12/31/2026 23:59", berlin, "does not fit"),
+        ("2026-12-31", r#""%F"; "Berlin""#, "no time zone"),
+    ] {
+        assert!(read(text, arguments).is_err_and(|error| error.contains(cause)), "{text}");
+    }
+}
+
+#[test]
 fn the_earlier_dialect_never_changes() {
     for (code, _, expected) in CORRECTED {
         let outputs = Jq::in_dialect(code, Dialect::Jaq).and_then(|jq| joined(jq.run(RawValue::NULL).unwrap()));

@@ -11,7 +11,7 @@ const REQUIRED: [&str; 3] = ["kind", "id", "command"];
 
 /// Checks the names of the fields that the program reads and gives.
 pub(super) fn check_fields(outline: &Outline) -> Result<(), String> {
-    if let Some(name) = outline.inputs.iter().find(|name| !INPUTS.contains(&name.as_str())) {
+    if let Some(name) = outline.inputs.fields.iter().find(|name| !INPUTS.contains(&name.as_str())) {
         return Err(format!("its input is {{record, status, body}}, which has no `{name}`"));
     }
     for members in &outline.outputs {
