@@ -144,6 +144,17 @@ class Files(unittest.TestCase):
             until("the new line is read", lambda: 2 in self.added())
         self.assertEqual(self.added(), [1, 2])
 
+    def test_known_records_under_a_new_name_stop_the_flow(self):
+        source, first = f'from = [{{ files = "{self.folder}" }}]', f"id;by\n{self.name};1\n"
+        save(self.folder / "a.csv", f"{first}{self.name};2\n")
+        save(self.folder / "b.csv", f"{first}{self.name};3\n")
+        save(self.folder / "c.csv", f"{first}{self.name};2\n{self.name};4\n".replace(";", ","))
+        with self.flow(source, ADD, TO_COMMANDS) as connector:
+            until("the third file stops the flow", lambda: "c.csv repeats the records that this flow has read from a" in connector.log())
+            self.assertEqual((connector.stop(), self.added()), (0, [1, 2, 1, 3]))
+        with self.flow(source.replace(" }", ", repeats = true }"), ADD, TO_COMMANDS):
+            until("the third file is read", lambda: self.added() == [1, 2, 1, 3, 1, 2, 4])
+
     def test_wide_records_get_files_of_their_own(self):
         records = [{f"{letter}{number}": "=1" for number in range(9000)} for letter in "ab"]
         save(self.folder / "a.json", json.dumps(records))

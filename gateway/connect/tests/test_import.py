@@ -89,8 +89,24 @@ class Import(Case):
         self.file("id,command,cents\n@a,deposit,2\n")
         self.succeeds(*words, "--name", unique("other"))
         self.berth.delete("berth-import", words[1].name)
-        self.succeeds(*words)
+        self.succeeds(*words, "--name", words[1].name)
         self.assertEqual(self.amounts("a"), [1, 2, 2])
+
+    def test_a_second_download_needs_a_name(self):
+        text = "id,command,cents\n@a,deposit,1\n@a,deposit,{}\n"
+        self.berth.command("account", self.prefix + "a", "open", None)
+        first = self.file(text.format(2))
+        for path in (first, self.file(text.format(3), "b.csv")):
+            self.succeeds("import", path, "--jq", ACCOUNTS)
+
+        again = self.file(text.format(2) + "@a,deposit,4\n", "a (1).csv", "utf-16")
+        words = ("import", again, "--jq", ACCOUNTS)
+        self.assertIn(f'repeats the commands of the import "{first.name}"', self.fails(*words))
+        self.succeeds(*words, "--name", first.name)
+        self.assertEqual(self.amounts("a"), [1, 2, 1, 3, 4])
+        self.succeeds(*words, "--name", again.name)
+        self.succeeds(*words)
+        self.assertEqual(self.amounts("a"), [1, 2, 1, 3, 4, 1, 2, 4])
 
     def test_standard_input_and_gzip_have_one_effect(self):
         packed = gzip.compress(f"id,command,cents\n{self.prefix}a,open,\n{self.prefix}a,deposit,5\n".encode())

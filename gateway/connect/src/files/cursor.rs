@@ -47,9 +47,12 @@ impl Cursor {
         let growing = Growing::new(opened, bytes);
         gzip::verify(growing.reader()).map_err(|error| Error::Fatal(format!("{file}: {error}")))?;
         let rows = Rows::open(growing.reader(), path, options).map_err(|error| fatal(&file, &error))?;
-        rows.notice().inspect(|notice| tracing::info!(file, "{notice}"));
         let hasher = blake3::Hasher::new();
         Ok(Some(Self { growing, rows, file: known_name(path), sender: sender.into(), hasher, number: 0, held: None }))
+    }
+
+    pub(super) fn notice(&self) -> Option<String> {
+        self.rows.notice()
     }
 
     pub(super) fn can_grow(&self) -> bool {
@@ -64,6 +67,12 @@ impl Cursor {
     /// Empty if no readable record has been passed.
     pub(super) fn digest(&self) -> String {
         if self.hasher.count() == 0 { String::new() } else { self.hasher.finalize().to_hex()[..32].to_owned() }
+    }
+
+    /// Passes the first readable record, and returns the digest.
+    pub(super) fn pass_first(&mut self) -> String {
+        while self.hasher.count() == 0 && self.next_if(|_| true).is_some() {}
+        self.digest()
     }
 
     /// Passes the records up to number `last`, or up to an error.

@@ -1,6 +1,7 @@
 //! NDJSON and CSV files: reading them as people save them, writing them safely, and the source and sink of flows. The commands
 //! `import` and `export` are built on the same parts.
 
+mod catalogue;
 mod cells;
 mod cursor;
 mod draft;
@@ -26,6 +27,7 @@ mod write;
 
 use std::path::Path;
 
+pub(crate) use catalogue::Catalogue;
 pub(crate) use draft::{Draft, folder_of, unnamed};
 pub(crate) use ending::doubtful_line;
 use rows::{Delimiter, Encoding, Flaw, RECORD_BYTES_MAX};

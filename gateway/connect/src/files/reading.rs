@@ -1,6 +1,6 @@
 //! Reads one file for a flow, and keeps its position in a ledger in Berth. The ledger has a digest of all records that
 //! have been handed out, which is stored first. A file whose records have changed is therefore noticed, instead of being passed over
-//! as a repetition.
+//! as a repetition. So is a new file that repeats an earlier one.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,10 +8,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, RwLock};
 
-use super::blocking;
 use super::cursor::{Cursor, known_name, name_of};
 use super::source::Files;
 use super::store::{self, KIND, Store};
+use super::{Catalogue, blocking};
 use crate::driver::{Error, Page};
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -106,16 +106,21 @@ impl Reading {
         }
         let Ledger { generation, done, claimed, .. } = book.ledger;
         let name = format!("{}{file}", files.ledger_prefix);
+        if !files.is_preview && !enter_in_catalogue(files, path, bytes, &name, claimed == 0).await? {
+            return Ok(None);
+        }
+
         let file = name_of(path);
         let (path, options, digest) = (path.to_owned(), files.options.clone(), book.ledger.digest.clone());
         let cursor = blocking(move || {
             let open = || Cursor::open(&path, bytes, &options, &format!("{name}#{generation}"));
             let Some(mut cursor) = open()? else { return Ok(None) };
+            cursor.notice().inspect(|notice| tracing::info!(file, "{notice}"));
             cursor.pass(done.max(claimed));
             if cursor.digest() != digest {
                 return Err(Error::Fatal(format!(
                     "{file} has changed in lines that this flow has read; restore it, and let `dead_letters` take wrong \
-                     records. To read all of it as new records, rename it or delete the entity {KIND}/{name}"
+                     records. To read all of it as new records, delete the entity {KIND}/{name}"
                 )));
             }
             if claimed > done {
@@ -178,6 +183,46 @@ impl Reading {
         }
         Ok((this, Some(page)))
     }
+}
+
+/// Lists the file's ledger under its first record. Fails if the file `is_new`, and begins with all that the flow has read of another
+/// one. Returns false if it is gone, or no longer has so many `bytes`.
+async fn enter_in_catalogue(files: &Files, path: &Path, bytes: u64, name: &str, is_new: bool) -> Result<bool, Error> {
+    let opened = path.to_owned();
+    let options = files.options.clone();
+    let begun = blocking(move || {
+        let cursor = Cursor::open(&opened, bytes, &options, "")?;
+        Ok::<_, Error>(cursor.map(|mut cursor| (cursor.pass_first(), cursor)))
+    });
+    let Some((first, mut cursor)) = begun.await? else { return Ok(false) };
+    if first.is_empty() {
+        return Ok(true);
+    }
+
+    let catalogue = Catalogue::load(&files.client, &format!("{}/", files.flow), &first).await.map_err(classify)?;
+    let mut earlier = Vec::new();
+    for other in catalogue.others(name).filter(|_| is_new && !files.may_repeat) {
+        let ledger: Option<Ledger> = Store::new(&files.client, other).load().await.map_err(classify)?;
+        earlier.extend(ledger.filter(|ledger| ledger.claimed > 0).map(|ledger| (other.clone(), ledger)));
+    }
+    earlier.sort_by_key(|(_, ledger)| ledger.claimed);
+    let repeated = blocking(move || {
+        earlier.into_iter().find(|(_, ledger)| {
+            cursor.pass(ledger.claimed);
+            cursor.digest() == ledger.digest
+        })
+    });
+    if let Some((other, _)) = repeated.await {
+        let former = other.rsplit('/').next().unwrap_or_default();
+        return Err(Error::Fatal(format!(
+            "{} repeats the records that this flow has read from {former}. Remove it, or give it its former name and folder. If \
+             they are to take effect again, delete the entity {KIND}/{other}, or allow that for all files with `repeats = true`",
+            name_of(path)
+        )));
+    }
+
+    catalogue.add(name).await.map_err(classify)?;
+    Ok(true)
 }
 
 /// The number of the last record of a file that the flow has handed out.

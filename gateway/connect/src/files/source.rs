@@ -44,6 +44,9 @@ pub(crate) struct Settings {
     /// Files appear only when they are complete, so a last line needs no end.
     #[serde(default)]
     complete: bool,
+    /// A file may repeat the records of an earlier one.
+    #[serde(default)]
+    repeats: bool,
     apostrophes: Option<bool>,
 }
 
@@ -52,9 +55,11 @@ pub(super) struct Files {
     pub(super) path: Arc<Path>,
     pub(super) options: Arc<Options>,
     pub(super) client: Client,
+    pub(super) flow: String,
     /// Begins the names of the files' ledgers.
     pub(super) ledger_prefix: String,
     pub(super) is_preview: bool,
+    pub(super) may_repeat: bool,
     are_complete: bool,
     incidents: Incidents,
 }
@@ -79,7 +84,8 @@ struct FolderReader {
 }
 
 pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<dyn Source>, Invalid> {
-    let Settings { files, format, encoding, delimiter, header_line, columns, complete, apostrophes } = settings;
+    let Settings { files, format, encoding, delimiter, header_line, columns, complete, repeats, apostrophes } =
+        settings;
     let no_apostrophes = apostrophes == Some(false);
     let inputs = context.inputs.clone();
     // `./in/` and `in` must have the same ledgers.
@@ -90,8 +96,10 @@ pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<
         path: path.into(),
         options: Arc::new(Options { format, encoding, delimiter, header_line, columns, no_apostrophes, inputs }),
         client: context.client.clone(),
+        flow: context.flow.clone(),
         ledger_prefix: format!("{}/{}/", context.flow, &folder[..8]),
         is_preview: context.is_preview,
+        may_repeat: repeats,
         are_complete: complete,
         incidents: context.incidents.clone(),
     }))
@@ -249,7 +257,7 @@ impl FolderReader {
     async fn note_losses(&mut self, listed: &BTreeMap<PathBuf, Stamp>) -> Result<(), Error> {
         let (before, stamps) = (std::mem::take(&mut self.unfinished), listed.values().collect::<HashSet<_>>());
         for (path, (stamp, has_grown)) in &before {
-            // A file that was renamed or compressed is read under its new name.
+            // A file that was renamed or compressed is met under its new name.
             let names = [known_name(path), format!("{}.gz", name_of(path)), name_of(path)];
             let is_listed = names.iter().any(|name| listed.contains_key(&path.with_file_name(name)));
             let is_gone = !is_listed && !stamps.contains(stamp) && stamp.0 > 0;

@@ -37,12 +37,8 @@ pub(crate) enum Error {
 }
 
 impl Error {
-    /// True if the cluster or the credential does not allow ledgers at all.
-    pub(crate) fn is_unavailable(&self) -> bool {
-        match self {
-            Self::Call { error, .. } => error.code() == Some(&Code::Forbidden),
-            error => matches!(error, Self::NoKind),
-        }
+    pub(crate) fn is_forbidden(&self) -> bool {
+        matches!(self, Self::Call { error, .. } if error.code() == Some(&Code::Forbidden))
     }
 }
 

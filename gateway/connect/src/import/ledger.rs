@@ -133,6 +133,11 @@ impl Ledger {
         }
     }
 
+    /// True if the digests cover the command at this place.
+    pub(super) fn is_claimed(&self, key: Key) -> bool {
+        matches!(self.standing(key), Standing::Done | Standing::Doubted | Standing::InFlight)
+    }
+
     /// The sender of a claimed command, if it is not [`Self::sender`].
     pub(super) fn own_sender(&self, key: Key) -> Option<String> {
         self.reclaimed.get(&key.number()).map(|count| format!("{}#r{}-{count}", self.sender, key.number()))

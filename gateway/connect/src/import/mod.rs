@@ -4,6 +4,7 @@
 mod digests;
 mod importer;
 mod ledger;
+mod repetition;
 mod report;
 mod scan;
 mod takeover;
@@ -34,7 +35,7 @@ pub(crate) struct Arguments {
     /// Makes commands {kind, id, command, body} of each record. Without it, the records must be commands.
     #[arg(long, value_name = "PROGRAM")]
     jq: Option<String>,
-    /// The name under which Berth remembers the import. By default it is the file's name, without its folder.
+    /// The name under which Berth remembers the import. By default it is the file's name, without its folder, and a file that repeats another import is refused.
     #[arg(long)]
     name: Option<String>,
     /// Checks the file and prints its commands, without contacting Berth.
@@ -51,15 +52,29 @@ pub(crate) async fn run(arguments: Arguments, client: Client) -> anyhow::Result<
     if name.is_none() && !dry_run && scan::is_stream(&file) {
         bail!("standard input and pipes need a --name, under which Berth remembers what has been imported");
     }
+    let is_named = name.is_some();
     let name = name.unwrap_or_else(|| file.file_name().unwrap_or_default().to_string_lossy().into_owned());
     let input = Arc::new(Input::open(file, options, jq)?);
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
         bail!("the name of an import has 1 to {NAME_BYTES_MAX} bytes and no control characters; give another --name");
     }
-    match dry_run {
-        true => print_commands(&input).await,
-        false => import(&input, &name, policy, &mut Cluster::new(client, &name)).await,
+    if dry_run {
+        return print_commands(&input).await;
     }
+
+    let mut cluster = Cluster::new(client.clone(), &name);
+    let admitted = async {
+        input.inspect()?;
+        // A wrong address shows here soonest.
+        cluster.lineage().await?;
+        match repetition::first_command(&input).await? {
+            Some(first) if is_named => Ok(repetition::note(&first, &name, &client).await?),
+            Some(first) => repetition::check(&input, &first, &name, &client).await,
+            None => Ok(()),
+        }
+    };
+    admitted.await.with_context(|| format!("cannot import {}", input.path.display()))?;
+    import(&input, &name, policy, &mut cluster).await
 }
 
 async fn import(input: &Arc<Input>, name: &str, policy: Policy, target: &mut impl Target) -> anyhow::Result<()> {

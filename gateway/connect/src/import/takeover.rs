@@ -164,7 +164,7 @@ async fn verify(input: &Arc<Input>, name: &str, ledger: &Ledger, report: &Report
     while let Some(line) = scan.next().await? {
         unit = line.place.unit();
         for (key, _) in line.commands.iter().flatten() {
-            if matches!(ledger.standing(*key), Standing::Done | Standing::Doubted | Standing::InFlight) {
+            if ledger.is_claimed(*key) {
                 digests.add(key.line, key.digest);
             }
         }
