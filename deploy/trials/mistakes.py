@@ -94,7 +94,7 @@ def node_away(release: Release) -> None:
 
 def wrong_flow(release: Release) -> None:
     def with_flow(kind: str, program: str) -> Release:
-        flow = {"from": [{"feed": kind}], "steps": [{"jq": program}], "to": {"commands": True}}
+        flow = {"from": [{"feed": kind, "from": "start"}], "steps": [{"jq": program}], "to": {"commands": True}}
         values = [f"--set={NO_VOLUMES},feed.kinds={{counter}},connect.replicas=1", f"--set-json=connect.flows.copy={json.dumps(flow)}"]
         return Release(release.options, [*release.arguments, *values])
 

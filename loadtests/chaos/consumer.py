@@ -26,7 +26,7 @@ class Consumer:
 
     async def take_turn(self) -> bool:
         """Reports the last pages, and reads one page of each partition. Returns whether all partitions have caught up."""
-        body = {"member": "only", "filter": {"kinds": [self.kind]}, "reports": self.reports}
+        body = {"member": "only", "filter": {"kinds": [self.kind]}, "from": "start", "reports": self.reports}
         answer = await clients.until_answered(self.pool, "POST", self.path, body)
         if answer.status != 200:
             raise Stuck(f"POST {self.path}: {answer.status} {answer.raw[:300]!r}")

@@ -98,7 +98,7 @@ test("a tenant's key reads its family and its feed, and no other", async () => {
   const ids = async (path, token) => (await (await ask("GET", path, undefined, token)).json()).events.map(({ id }) => id);
   assert.deepEqual(await ids("/v1/feed?kind=org.issue", "acme-key"), ["acme/1", "acme/2"]);
   assert.deepEqual(await ids("/v1/feed?prefix=acme/1/"), ["acme/1/1"]);
-  const sync = (prefix) => ({ member: "a", filter: { kinds: ["org.issue"], prefix } });
+  const sync = (prefix) => ({ member: "a", filter: { kinds: ["org.issue"], prefix }, from: "now" });
   const joined = async (prefix) => (await ask("POST", "/v1/entities/berth-consumer/acme%2Fmail/sync", sync(prefix), "acme-key")).status;
   assert.deepEqual([await joined("acme2/"), await joined("acme/")], [403, 200]);
 });

@@ -43,7 +43,7 @@ class Group(Case):
         return has_cursors and bool(self.events) and ("clerk", "copied", self.version, None) not in self.events
 
     def sync(self, reports: list[Any]) -> Any:
-        return self.world.command("berth-consumer", "copy", "sync", {"member": "only", "filter": {}, "reports": reports})
+        return self.world.command("berth-consumer", "copy", "sync", {"member": "only", "filter": {}, "from": "start", "reports": reports})
 
     def work(self) -> None:
         group, reports = self.sync([]), []

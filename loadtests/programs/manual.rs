@@ -208,7 +208,7 @@ mod build_feed {
 #[tokio::main]
 pub async fn main() -> Result<(), berth_client::Error> {
     let client = berth_client::Client::new("http://127.0.0.1:8080")?;
-    let mut member = client.feed().kind("cart").group("mailer").join().await?;
+    let mut member = client.feed().kind("cart").from_start().group("mailer").join().await?;
     while let Some(page) = member.next().await? {
         for event in page.events() {
             println!("mail for {}/{}", event.kind, event.id);

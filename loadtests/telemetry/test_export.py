@@ -132,7 +132,7 @@ def test_webhooks_keep_their_own_traces(start_tickets, receiver, programs, tmp_p
         admin_listen = "{HOST}:{free_port()}"
         url = ["{cluster.url}"]
         [flows.hooks]
-        from = [{{ feed = "ticket" }}]
+        from = [{{ feed = "ticket", from = "start" }}]
         to = {{ webhook = "HOOK_URL", secret = "HOOK_SECRET" }}
     """)
     settings = receiver.settings | {"HOOK_URL": f"{receiver.url}/hidden-token", "HOOK_SECRET": "whsec_" + secrets.token_hex(20)}

@@ -55,7 +55,8 @@ class Trial:
 
     def work(self, number: int) -> None:
         # With the pause, a worker that is killed has a page in its hands.
-        call = {"op": "group", "name": self.client, "kind": "counter", "prefix": f"{self.client}/", "take": 10**9, "workMs": 50}
+        call: dict[str, Any] = {"op": "group", "name": self.client, "kind": "counter", "prefix": f"{self.client}/", "from": "start"}
+        call |= {"take": 10**9, "workMs": 50}
         try:
             for line in self.workers[number].run(self.job | {"calls": [call]}, 3600):
                 if "item" in line:

@@ -34,7 +34,7 @@ const (
 	redeliveryPause = time.Second
 )
 
-// Group describes a consumer group. All its members must have the same kinds, prefix and view.
+// Group describes a consumer group. All its members must have the same kinds, prefix and view. A new group needs From.
 type Group struct {
 	Name string
 	Filter
@@ -339,7 +339,7 @@ func (m *member) sync(ctx, background context.Context, leave bool) error {
 	call := entityCall(http.MethodPost, "berth-consumer", m.group.Name, "/sync")
 	sent, group, reports := time.Now(), m.group, m.reports()
 	filter := map[string]any{"kinds": List[string](group.Kinds), "prefix": group.Prefix, "view": cmp.Or(group.View, "events")}
-	body := map[string]any{"member": m.name, "filter": filter, "from": cmp.Or(group.From, "start"), "reports": reports, "leave": leave}
+	body := map[string]any{"member": m.name, "filter": filter, "from": group.From, "reports": reports, "leave": leave}
 	call.setBody(body)
 	if call.attempt = syncAttempt; m.mayReport {
 		// Otherwise a member would create a deleted group again, and read everything once more.

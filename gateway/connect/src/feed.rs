@@ -27,7 +27,7 @@ const IDLE_PAGES_MAX: u32 = 5;
 pub(crate) const UNKNOWN_KIND_REMEDY: &str = "If a restore has removed the kind, deploy it again. Until then, set `paused = true` in \
                                               this flow, so that the others can run";
 
-/// One kind per source, because a changed filter starts from the beginning: adding a kind to a list would repeat the others.
+/// One kind per source, because a changed filter makes a new source: adding a kind to a list would repeat the others.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Settings {
@@ -104,7 +104,8 @@ pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<
         (name, feed) = (format!("{name}/{prefix}"), feed.prefix(&prefix));
     }
     match from.as_deref() {
-        None | Some("start") => {}
+        None => {}
+        Some("start") => feed = feed.from_start(),
         // A preview that began now would show nothing.
         Some("now") if context.is_preview => {}
         Some("now") => feed = feed.from_now(),

@@ -87,11 +87,15 @@ impl Definition {
         let Settings { from, to, .. } = &self.settings;
         let sends_commands = to.get("commands").or(to.get("answer")).is_some();
         let reads_files = from.iter().any(|source| source.get("files").is_some());
+        let steps = self.steps()?;
+        let sources = self.sources().await?;
+        let unstarted = from.iter().zip(&sources).filter(|(table, _)| self.lacks_start(table));
         Ok(Flow {
             name: self.context.flow.clone(),
             incidents: self.context.incidents.clone(),
-            steps: self.steps()?,
-            sources: self.sources().await?,
+            steps,
+            without_start: unstarted.map(|(_, source)| source.name()).collect(),
+            sources,
             sink: sink.await.map_err(|invalid| self.below("to", invalid))?,
             dead_letters: self.dead_letters().await.map_err(|invalid| self.below("dead_letters", invalid))?,
             erasures: self.erasures(),
@@ -117,7 +121,8 @@ impl Definition {
         let (from, mut sources) = (&self.settings.from, Vec::<Box<dyn Source>>::new());
         for (index, table) in from.iter().enumerate() {
             let below = |invalid| self.below(&format!("from[{index}]"), invalid);
-            let (settings, label) = take_label(table, &from[..index]).map_err(below)?;
+            let (mut settings, label) = take_label(table, &from[..index]).map_err(below)?;
+            self.settle_start(&mut settings).map_err(below)?;
             let mut context = Context { label, ..self.context.clone() };
             if table.get("files").is_some() {
                 let inputs = columns::read_by(&self.settings.steps, &self.settings.to);
@@ -139,6 +144,28 @@ impl Definition {
             sources.push(source);
         }
         Ok(sources)
+    }
+
+    /// True if a source would send its past to a sink whose effects cannot be taken back, although nobody has asked for that.
+    fn lacks_start(&self, source: &Value) -> bool {
+        has_any(&self.settings.to, &["commands", "webhook"])
+            && has_any(source, &["feed", "kafka", "nats"])
+            && source.get("from").is_none()
+    }
+
+    /// Gives the feed its default `from`, and takes that key from brokers, which have only one place to begin.
+    fn settle_start(&self, source: &mut Value) -> Result<(), Invalid> {
+        let has_default = source.get("feed").is_some() && !self.lacks_start(source);
+        let is_broker = has_any(source, &["kafka", "nats"]);
+        let Some(settings) = source.as_object_mut() else { return Ok(()) };
+
+        if has_default {
+            settings.entry("from").or_insert("start".into());
+        }
+        if is_broker && settings.remove("from").is_some_and(|from| from != "start") {
+            return Err(Invalid::new("from", "must be \"start\", because a broker is read from its oldest message"));
+        }
+        Ok(())
     }
 
     fn steps(&self) -> Result<Steps, Invalid> {
@@ -208,7 +235,7 @@ pub(crate) async fn check(flow: &Flow, client: &Client) -> Result<Vec<String>, I
             if asks_all || source.feed().is_some() {
                 source.check().await?;
             }
-            run::check_leases(client, &flow.name, &**source).await
+            run::check_leases(client, flow, &**source).await
         };
         checks.push((format!("from[{index}]"), both.boxed()));
     }
@@ -231,7 +258,11 @@ pub(crate) async fn check(flow: &Flow, client: &Client) -> Result<Vec<String>, I
 
 /// True for the sources whose names leave out the server, so that its address may change.
 fn takes_label(table: &Value) -> bool {
-    ["outbox", "nats", "kafka"].iter().any(|key| table.get(key).is_some())
+    has_any(table, &["outbox", "nats", "kafka"])
+}
+
+fn has_any(table: &Value, keys: &[&str]) -> bool {
+    keys.iter().any(|key| table.get(key).is_some())
 }
 
 /// Returns a source's table without the key `label`, and its label.

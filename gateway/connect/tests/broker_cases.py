@@ -3,6 +3,7 @@
 import contextlib
 import hashlib
 import json
+import re
 import random
 import threading
 import time
@@ -296,6 +297,9 @@ class Cases(unittest.TestCase):
         flows = f'from = [{self.broker.source(incoming)}]\n{TO_COMMANDS}\n[flows.{self.flow}-out]\n'
         self.flow += "-in"
         relay = self.connector(flows + f'from = [{{ feed = "{KIND}", prefix = "{self.entity}" }}]\nto = {self.broker.sink(outgoing)}')
+        # The earlier release lacks this key, and the flows that it has begun do not need it.
+        for connector in (copier, relay):
+            connector.config.write_text(re.sub(r' from = "start",|, from = "start"', "", connector.config.read_text()))
         for amount, program in enumerate((earlier, PROGRAM, earlier, PROGRAM), 1):
             for connector in (copier, relay):
                 connector.words = [program if word in (earlier, PROGRAM) else word for word in connector.words]
@@ -309,6 +313,14 @@ class Cases(unittest.TestCase):
         with relay:
             self.broker.publish(incoming, additions(self.entity, 5))
             self.await_written(outgoing, 1, 2, 3, 4, 5)
+
+    def test_a_new_flow_of_commands_must_name_its_start(self) -> None:
+        connector = self.reader_of(self.broker.create())
+        named = connector.config.read_text()
+        connector.config.write_text(re.sub(r' from = "start",|, from = "start"', "", named))
+        self.assertIn("say where it begins", connector.run("check").stderr)
+        connector.config.write_text(named.replace('"start"', '"now"'))
+        self.assertIn("oldest message", connector.run("check").stderr)
 
     def test_a_missing_channel_is_refused_at_the_start(self) -> None:
         self.assertRegex(self.reader_of("missing").refusal(), r"from\[0\]\.(stream|topic).*missing")

@@ -195,9 +195,10 @@ class Kafka:
             return sum(int(end.result().offset) for end in ends.values())
 
     def source(self, name: str) -> str:
-        return f'{{ {self.access}, topic = "{name}", positions_topic = "{self.positions}" }}'
+        return self.sink(name).replace("{", '{ from = "start",', 1)
 
-    sink = source
+    def sink(self, name: str) -> str:
+        return f'{{ {self.access}, topic = "{name}", positions_topic = "{self.positions}" }}'
 
 
 def _prefer_current_library() -> None:

@@ -94,7 +94,7 @@ class JetStream:
         return int(self.ask(f"STREAM.INFO.{name}", {})["state"]["last_seq"])
 
     def source(self, name: str, more: str = "") -> str:
-        return f'{{ nats = "{self.url}", stream = "{name}"{more} }}'
+        return f'{{ nats = "{self.url}", stream = "{name}", from = "start"{more} }}'
 
     def sink(self, name: str, more: str = "") -> str:
         return f'{{ nats = "{self.url}", subject = "{name}.events"{more} }}'

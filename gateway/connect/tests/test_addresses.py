@@ -21,7 +21,8 @@ def expect_deliveries(front, sink, count, variables=None):
     """Runs a flow into `sink`. `count` returns the number of events that have arrived there."""
     berth, flow = shared_berth(), unique("flow")
     letters = f'dead_letters = {{ folder = "{folder("letters")}" }}'
-    connector = Connector(berth, f'[flows.{flow}]\nfrom = [{{ feed = "counter", prefix = "{flow}" }}]\nto = {sink}\n{letters}', variables)
+    source = f'{{ feed = "counter", prefix = "{flow}", from = "start" }}'
+    connector = Connector(berth, f'[flows.{flow}]\nfrom = [{source}]\nto = {sink}\n{letters}', variables)
     front.introduce(connector)
     with front, connector:
         berth.command("counter", flow, "add", {"by": 1})

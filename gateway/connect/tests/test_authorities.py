@@ -21,7 +21,7 @@ def check(sink, **variables):
     """Returns the output of `berth-connect check` for a flow into `sink`."""
     place = folder("check")
     (place / "connect.toml").write_text(
-        f'[flows.f]\nfrom = [{{ feed = "counter" }}]\nto = {sink}\ndead_letters = {{ folder = "letters" }}'
+        f'[flows.f]\nfrom = [{{ feed = "counter", from = "start" }}]\nto = {sink}\ndead_letters = {{ folder = "letters" }}'
     )
     inherited = {name: value for name, value in environment({}).items() if not name.startswith("SSL_CERT_")}
     settings = inherited | {"BERTH_CONNECT_URL": shared_berth().url} | variables

@@ -82,7 +82,7 @@ class Commands(unittest.TestCase):
         for body, is_first in (("1", True), ('"one"', False)):
             flow = f"""
                 [flows.{name}]
-                from = [{{ files = "{source}" }}, {{ feed = "counter", prefix = "{name}-" }}]
+                from = [{{ files = "{source}" }}, {{ feed = "counter", prefix = "{name}-", from = "start" }}]
                 steps = [{{ jq = '{{kind: "counter", id: "{name}", command: "add", body: {{by: {body}}}}}' }}]
                 to = {{ commands = true }}
                 dead_letters = {{ folder = "{letters}" }}

@@ -124,7 +124,7 @@ class OwnCluster(unittest.TestCase):
 
             copy = f"""
                 [flows.copy]
-                from = [{{ feed = "counter", prefix = "{flow.prefix}" }}]
+                from = [{{ feed = "counter", prefix = "{flow.prefix}", from = "start" }}]
                 steps = [{{ jq = '{{kind: "document", id, command: "put", body: {{value: .data.by}}}}' }}]
                 to = {{ commands = true }}
             """

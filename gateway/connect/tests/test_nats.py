@@ -152,7 +152,7 @@ class Streams(broker_cases.Cases):
         leaf.write_text(f'leafnodes {{ remotes: [{{ url: "nats://{HOST}:{port}" }}] }}')
         self.broker = JetStream(Nats("-c", str(hub)))
         stream, entrance = self.broker.create(), Nats("-c", str(leaf), has_streams=False)
-        self.broker.source = lambda name: f'{{ nats = "{entrance.url}", stream = "{name}", domain = "hub" }}'
+        self.broker.source = lambda name: f'{{ nats = "{entrance.url}", stream = "{name}", from = "start", domain = "hub" }}'
         until("the leaf node reaches the hub", lambda: JetStream(entrance).publish(stream, additions(self.entity, 1)) is None)
         connector = self.copier_of(stream)
         self.copy(connector, 1)

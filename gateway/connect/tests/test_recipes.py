@@ -31,10 +31,24 @@ class Recipes(unittest.TestCase):
     def test_a_payment_is_fed_back_as_a_command(self):
         berth, blocks = shared_berth(), recipe("webhooks.md", "payment webhook")
         provider = Receiver(lambda call: Reply(200, {"receipt": "r-1"}) if call.body["amountCents"] < 1000 else Reply(402))
-        for cart, cents in (("small", 900), ("large", 5000)):
+        flow, variables = blocks["toml"][0], {"PAYMENT_URL": provider.url, "PAYMENT_SECRET": provider.key}
+        unnamed = flow.replace(', from = "now"', "")
+
+        def check_out(cart, cents):
             fill(cart, cents)
             berth.command("cart", cart, "checkout")
-        with Connector(berth, blocks["toml"][0], {"PAYMENT_URL": provider.url, "PAYMENT_SECRET": provider.key}):
+
+        check_out("past", 100)
+        self.assertIn("say where it begins", Connector(berth, unnamed, variables).refusal())
+        with Connector(berth, flow, variables) as connector:
+            until("the flow has begun", lambda: berth.state("berth-consumer", "connect/payments/feed:cart"))
+            self.assertEqual(connector.stop(), 0)
+
+        # The flow has a position now, but only under its name.
+        check_out("small", 900)
+        check_out("large", 5000)
+        self.assertIn("say where it begins", Connector(berth, unnamed.replace("flows.payments", "flows.charges"), variables).refusal())
+        with Connector(berth, unnamed, variables):
             small, large = (
                 until("the answer is stored", lambda: berth.state("document", f"payments/{cart}")) for cart in ("small", "large")
             )

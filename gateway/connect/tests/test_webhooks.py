@@ -43,7 +43,7 @@ class Outgoing(Case):
         self.write_keys(receiver.key)
         config = f"""
             [flows.{self.flow}]
-            from = [{{ feed = "{feed}", prefix = "{self.flow}" }}]
+            from = [{{ feed = "{feed}", prefix = "{self.flow}", from = "start" }}]
             {self.dead_letters}
 
             [flows.{self.flow}.to]

@@ -349,7 +349,7 @@ function withEntities() {
     await transfer(berth, long, "payee");
     await turnstile(long).execute("jam", { jammed: true });
     await turnstile("sender").execute("push", { other: long });
-    await berth.entity("berth-consumer", long).execute("sync", { member: long.slice(0, 64), filter: { kinds: ["cart"] } });
+    await berth.entity("berth-consumer", long).execute("sync", { member: long.slice(0, 64), filter: { kinds: ["cart"] }, from: "start" });
     const entity = ["entities", "transfer", long];
     for (const [path, query, text, opens] of [
       [["cluster"], "", /messages? (is|are) parked/],

@@ -125,7 +125,7 @@ function ofOneNode() {
     await park(sender, `jammed ${MARKUP}`);
     await berth
       .entity("berth-consumer", MARKUP)
-      .execute("sync", { member: "<b>member</b>", filter: { kinds: ["cart"], prefix: MARKUP } });
+      .execute("sync", { member: "<b>member</b>", filter: { kinds: ["cart"], prefix: MARKUP }, from: "start" });
     const shows = async (scope, text) => {
       await sees(scope, text);
       assert.equal(await page.locator("main :is(img, script, b, i), dialog :is(img, script)").count(), 0);
@@ -391,7 +391,7 @@ function ofOneNode() {
 
   it("the lag of consumers does not depend on the browser's clock", async ({ page, visit }) => {
     const sync = (group, body) =>
-      berth.entity("berth-consumer", group).execute("sync", { member: "a", filter: { kinds: ["cart"] }, ...body });
+      berth.entity("berth-consumer", group).execute("sync", { member: "a", filter: { kinds: ["cart"] }, from: "start", ...body });
     await Promise.all([sync("stopped").then(() => sync("stopped", { leave: true })), sync("working"), sync("slow")]);
     // A real group would take too long to fall behind.
     await page.route(

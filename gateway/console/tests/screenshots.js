@@ -148,7 +148,7 @@ async function consume(group, kinds) {
   for (let reports = /** @type {object[]} */ ([]); !closing.signal.aborted; await sleep(2000)) {
     const result = await berth
       .entity("berth-consumer", group)
-      .execute("sync", { member: `${group}-1`, filter: { kinds }, reports });
+      .execute("sync", { member: `${group}-1`, filter: { kinds }, from: "start", reports });
     const { held } = /** @type {{ held: { partition: number, epoch: number }[] }} */ (result.ok && result.reply);
     reports = held.map(({ partition, epoch }) => ({ partition, epoch, caughtUp: true }));
   }

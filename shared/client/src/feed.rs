@@ -176,6 +176,11 @@ impl Feed {
         self
     }
 
+    /// Begins at the start of the feed. That is the default, except for a new [consumer group](Self::group).
+    pub fn from_start(self) -> Self {
+        self.from_time("start")
+    }
+
     /// Begins at the time of the first request, instead of the start of the feed. A cursor takes precedence.
     pub fn from_now(self) -> Self {
         self.from_time("now")

@@ -127,7 +127,8 @@ async def follow(berth: Any, entity: Any, call: Any, emit: Callable[[Any], int])
         case "feed":
             return await take(berth.feed(**selected), call["take"], emit_events)
         case "group":
-            member = berth.group(call["name"], accept_history_changes=call.get("resumes"), page_timeout=seconds(call, "pageMs"), **selected)
+            selected |= {"since": call.get("from"), "accept_history_changes": call.get("resumes")}
+            member = berth.group(call["name"], page_timeout=seconds(call, "pageMs"), **selected)
             return await take(member, call["take"], work)
     raise NotImplementedError(call["op"])
 

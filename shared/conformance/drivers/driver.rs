@@ -170,7 +170,8 @@ fn feed(client: &Client, call: &Value) -> Feed {
 }
 
 async fn consume(client: &Client, call: &Value, emit: &(impl Fn(Value) + Sync)) -> Result<Value, Error> {
-    let mut member = feed(client, call).group(text(&call["name"])).join().await?;
+    let feed = call["from"].as_str().into_iter().fold(feed(client, call), Feed::from_time);
+    let mut member = feed.group(text(&call["name"])).join().await?;
     let (mut count, mut skipped) = (0, 0);
     while Some(count) < call["take"].as_u64() {
         let next = member.next().await;

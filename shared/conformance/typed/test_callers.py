@@ -49,7 +49,7 @@ def test_forked_children_get_their_own_answers(berth):
 def test_a_child_leaves_the_streams_of_its_parent_alone(berth):
     tally = Tally(berth.client, "streams")
     tally.add(by=1)
-    with berth.client.group("forks", kinds=["tally"], prefix="streams") as member:
+    with berth.client.group("forks", kinds=["tally"], prefix="streams", since="start") as member:
         updates, pages = tally.watch(), iter(member)
         next(updates), next(pages).commit()
 
@@ -105,7 +105,8 @@ def test_a_cancelled_command_has_its_key():
 
 def test_streams_outlast_timeouts(berth):
     async def main():
-        async with AsyncClient(berth.url, trust_env=False) as client, client.group("slow", kinds=["tally"], prefix="slow") as member:
+        client = AsyncClient(berth.url, trust_env=False)
+        async with client, client.group("slow", kinds=["tally"], prefix="slow", since="start") as member:
             tally = AsyncTally(client, "slow")
             updates, events, pages = tally.watch(), tally.follow(), aiter(member)
             await anext(updates)
@@ -158,7 +159,7 @@ def test_closing_ends_endless_calls(berth):
     client = Client(berth.url, trust_env=False)
     tally = Tally(client, "closing")
     tally.add(by=1)
-    streams = [client.feed(prefix="closing"), iter(client.group("closing", prefix="closing")), tally.watch(), tally.follow()]
+    streams = [client.feed(prefix="closing"), iter(client.group("closing", prefix="closing", since="start")), tally.watch(), tally.follow()]
     errors = []
 
     def drain(stream):
@@ -191,7 +192,8 @@ def test_closing_ends_endless_async_calls(berth):
         async with AsyncClient(berth.url, trust_env=False) as client:
             tally = AsyncTally(client, "ending")
             await tally.add(by=1)
-            streams = [client.feed(prefix="ending"), aiter(client.group("ending", prefix="ending")), tally.watch(), tally.follow()]
+            member = client.group("ending", prefix="ending", since="start")
+            streams = [client.feed(prefix="ending"), aiter(member), tally.watch(), tally.follow()]
             for stream in streams:
                 await anext(stream)
         for stream in streams:
@@ -242,7 +244,7 @@ def test_a_stop_during_a_page_keeps_its_commit(berth):
     versions = []
     for _ in range(2):
         Tally(berth.client, "graceful").add(by=1)
-        with berth.client.group("graceful", kinds=["tally"], prefix="graceful") as member:
+        with berth.client.group("graceful", kinds=["tally"], prefix="graceful", since="start") as member:
             for page in member:
                 member.close()
                 versions += [event["version"] for event in page.events]

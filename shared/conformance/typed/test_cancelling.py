@@ -74,7 +74,7 @@ async def test_a_watch_frees_its_connection_and_can_go_on(berth, how, has_transp
 async def test_a_member_frees_its_partitions(async_berth, how):
     client = async_berth.client
     await client.entity("tally", f"member-{how}.").execute("add", {"by": 1})
-    _kept = await interrupt(client.group(how, prefix=f"member-{how}."), how)
+    _kept = await interrupt(client.group(how, prefix=f"member-{how}.", since="start"), how)
     await until(lambda: len(asyncio.all_tasks()) == 1)
     assert (await client.entity("berth-consumer", how).execute("status")).reply["members"] == 0
 

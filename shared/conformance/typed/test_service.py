@@ -145,7 +145,7 @@ def test_calls_continue_the_current_span(berth: Fixture) -> None:
         with trace.use_span(trace.NonRecordingSpan(trace.SpanContext(1, 2, is_remote=True))):
             Bill(client, "traced").put(colour="red")
             Bill(client, "traced").get()
-            next(iter(client.group("traced", prefix="traced")))
+            next(iter(client.group("traced", prefix="traced", since="start")))
     parent = f"00-{1:032x}-{2:016x}-00"
     assert seen[:3] == [("put", parent), ("traced", parent), ("sync", None)]
 

@@ -46,7 +46,7 @@ def test_generated_classes_run_commands(berth: Fixture) -> None:
             return (await AsyncTally(client, "b").add(by=2)).reply
 
     assert asyncio.run(add()) == 2
-    with berth.client.group("g", kinds=["tally"]) as member:
+    with berth.client.group("g", kinds=["tally"], since="start") as member:
         for page in member:
             assert [event["data"]["by"] for event in Tally.events(page.events)] == [2]
             page.commit()

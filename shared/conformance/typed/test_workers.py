@@ -26,7 +26,7 @@ def block_until(check):
 
 def assert_first_page_counts(berth, name):
     add(berth, name)
-    with berth.client.group(name, prefix=name) as member:
+    with berth.client.group(name, prefix=name, since="start") as member:
         assert [event["version"] for event in next(iter(member)).events] == [2]
 
 
@@ -39,7 +39,7 @@ def test_a_blocked_loop_keeps_its_lease(berth, caplog):
 
     async def work():
         # Nothing closes the client or the member, so the end of `asyncio.run` must store the commit.
-        pages = aiter(AsyncClient(berth.url, token=token, trust_env=False).group("blocked", prefix="blocked"))
+        pages = aiter(AsyncClient(berth.url, token=token, trust_env=False).group("blocked", prefix="blocked", since="start"))
         page, version = await anext(pages), group.get().version
         block_until(lambda: group.get().version >= version + 2)
         page.commit()
@@ -55,7 +55,7 @@ def test_a_blocked_loop_keeps_its_lease(berth, caplog):
 def test_another_task_lets_the_page_finish(berth, caplog):
     async def work():
         async with AsyncClient(berth.url, trust_env=False) as client:
-            member = client.group("task", prefix="task")
+            member = client.group("task", prefix="task", since="start")
             async for page in member:
                 closing = asyncio.create_task(member.close())
                 await asyncio.wait([closing], timeout=1)
@@ -70,7 +70,7 @@ def test_another_task_lets_the_page_finish(berth, caplog):
 
 def test_another_thread_lets_the_page_finish(berth):
     add(berth, "thread")
-    member = berth.client.group("thread", prefix="thread")
+    member = berth.client.group("thread", prefix="thread", since="start")
     for page in member:
         closing = threading.Thread(target=member.close)
         closing.start()
@@ -81,7 +81,8 @@ def test_another_thread_lets_the_page_finish(berth):
 
 def test_a_blocked_loop_still_has_its_page_timeout(berth, caplog):
     async def work():
-        async with AsyncClient(berth.url, trust_env=False) as client, client.group("hung", prefix="hung", page_timeout=1) as member:
+        client = AsyncClient(berth.url, trust_env=False)
+        async with client, client.group("hung", prefix="hung", page_timeout=1, since="start") as member:
             pages = aiter(member)
             page = await anext(pages)
             block_until(lambda: not berth.client.entity("berth-consumer", "hung").get().state["members"])
@@ -96,9 +97,9 @@ def test_a_late_commit_counts_if_nobody_has_moved_on(berth, caplog):
     async def work():
         # With a transport of the user's, the lease depends on this event loop.
         async with httpx.AsyncHTTPTransport() as own, AsyncClient(berth.url, transport=own) as client:
-            pages = aiter(client.group("late", prefix="late"))
+            pages = aiter(client.group("late", prefix="late", since="start"))
             page = await anext(pages)
-            with berth.client.group("late", prefix="late") as rival:
+            with berth.client.group("late", prefix="late", since="start") as rival:
                 next(iter(rival))
             page.commit()
 

@@ -18,7 +18,7 @@ func TestACommitCountsOrIsLogged(t *testing.T) {
 		must(client.Entity("tally", "a").Execute(t.Context(), "add", TallyAdd{By: 1}))
 
 		ctx, stop := context.WithCancel(t.Context())
-		for page, err := range client.Consume(ctx, berth.Group{Name: "g"}) {
+		for page, err := range client.Consume(ctx, berth.Group{Name: "g", Filter: berth.Filter{From: "start"}}) {
 			if version := must(page, err).Events[0].Version; int(version) != round+1 {
 				t.Error("a finished page has come again", version)
 			}

@@ -96,7 +96,7 @@ class AsyncClient(BaseClient, AbstractAsyncContextManager["AsyncClient", None]):
         return async_stream(self._resources, _live.feed(self._session, options))
 
     def group(self, name: str, **options: Unpack[GroupOptions]) -> AsyncMember:
-        """A member of a consumer group. It joins, and creates the group if need be, when you iterate over it."""
+        """A member of a consumer group. It joins when you iterate over it. To create the group, it needs `since`."""
         return AsyncMember(self._session, self._resources, name, options)
 
 

@@ -224,7 +224,7 @@ class Membership:
         selected = {"kinds": request["kind"] or [], "prefix": request["prefix"] or "", "view": request["view"] or "events"}
         reports = [self._report(slot, sent) for slot in self._readers]
         reported = [(slot, slot.cursor, slot.commits) for slot in self._readers]
-        body = {"member": self._name, "filter": selected, "from": request["from"] or "start", "reports": reports, "leave": leave}
+        body = {"member": self._name, "filter": selected, "from": request["from"] or "", "reports": reports, "leave": leave}
         # Without the condition, a member would create a deleted group again, and read everything once more.
         headers = {"if-match": "*"} if self._has_joined else {}
         deadline = SYNC_DEADLINE if self._has_joined else None

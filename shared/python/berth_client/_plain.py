@@ -96,7 +96,7 @@ class Client(BaseClient, AbstractContextManager["Client", None]):
         return stream(self._resources, _live.feed(self._session, options))
 
     def group(self, name: str, **options: Unpack[GroupOptions]) -> Member:
-        """A member of a consumer group. It joins, and creates the group if need be, when you iterate over it."""
+        """A member of a consumer group. It joins when you iterate over it. To create the group, it needs `since`."""
         return Member(self._session, self._resources, name, options)
 
 

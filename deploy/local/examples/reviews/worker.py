@@ -41,7 +41,7 @@ def work(member: Member, path: str) -> None:
 
 
 def join(berth: Client) -> Member:
-    return berth.group("ratings", kinds=[Review.kind], upcast=True)
+    return berth.group("ratings", kinds=[Review.kind], since="start", upcast=True)
 
 
 if __name__ == "__main__":

@@ -28,7 +28,7 @@ async fn add(client: &Client, prefix: &str, count: usize) {
 
 /// The group that reads the counters with this prefix.
 fn group(client: &Client, prefix: &str) -> Group {
-    client.feed().kind("counter").prefix(prefix).group(format!("{prefix}group"))
+    client.feed().kind("counter").prefix(prefix).from_start().group(format!("{prefix}group"))
 }
 
 async fn next(member: &mut Member, time: Duration) -> Option<Page> {

@@ -216,7 +216,7 @@ async fn a_rewound_group_ends_equal_to_the_cluster() {
     count(&mut gateway).await;
     let between = now(&lost);
     count(&mut gateway).await;
-    let (group, mut rows) = (lost.client().feed().group("g"), Rows::new());
+    let (group, mut rows) = (lost.client().feed().from_start().group("g"), Rows::new());
     consume(&lost, &group, &mut rows).await.unwrap();
     let stored = gateway.get("/v1/entities/berth-consumer/g").await.json();
     lost.stop("TERM").await;
@@ -224,7 +224,7 @@ async fn a_rewound_group_ends_equal_to_the_cluster() {
     printed(&["restore", "--successor", "--nodes", "1", "--from", &archive, "--at", &between, "--data", &data]).await;
     let (restored, _) = start(&["--data", &data]).await;
     // The group gets its cursors back, as if only other shards than its own had lost events.
-    let group = restored.client().feed().group("g");
+    let group = restored.client().feed().from_start().group("g");
     let mut member = group.manual_member("m");
     let reports = member.sync(Vec::new()).await.unwrap().held.into_iter().map(|held| {
         let cursor = stored["state"]["partitions"][usize::from(held.partition)]["cursor"].as_str().map(str::to_owned);
@@ -242,7 +242,7 @@ async fn a_rewound_group_ends_equal_to_the_cluster() {
     assert_eq!(rows.len(), COUNTERS, "only the lost events are undone");
     consume(&restored, &group, &mut rows).await.unwrap();
     let mut all = Rows::new();
-    consume(&restored, &restored.client().feed().group("new"), &mut all).await.unwrap();
+    consume(&restored, &restored.client().feed().from_start().group("new"), &mut all).await.unwrap();
     assert_eq!((rows.len(), rows), (COUNTERS, all));
     restored.kill();
 }

@@ -155,7 +155,8 @@ async fn reads_of_every_kind_continue_across_two_doublings() {
         assert_eq!(watch.next().await.unwrap().version, 1);
     }
     let (mut feed, mut fed) = (client.feed().kind("counter").limit(20), Seen::new());
-    let (mut member, mut consumed) = (client.feed().kind("counter").group("group").join().await.unwrap(), Seen::new());
+    let (mut member, mut consumed) =
+        (client.feed().kind("counter").from_start().group("group").join().await.unwrap(), Seen::new());
     let (mut stream, mut streamed) = (open_stream(&local).await, Seen::new());
     let mut live = client.totals("counter").sum("value").live();
     live.next().await.unwrap();

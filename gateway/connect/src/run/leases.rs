@@ -6,6 +6,7 @@ use std::time::Duration;
 use berth_client::{Client, Code, Group};
 use serde_json::json;
 
+use super::Flow;
 use super::position::PARTITIONS_FIRST;
 use crate::driver::{Invalid, Sharing, Source, Unfit};
 
@@ -24,10 +25,13 @@ pub(super) fn group_name(flow: &str, source: &dyn Source) -> String {
     format!("connect/{flow}/{}", &blake3::hash(name.as_bytes()).to_hex()[..32])
 }
 
-pub(super) fn group(client: &Client, flow: &str, source: &dyn Source) -> Group {
-    let name = group_name(flow, source);
+/// Berth creates a group only if it is told where that begins. So a source without a start can never become a new one.
+pub(super) fn group(client: &Client, flow: &Flow, source: &dyn Source) -> Group {
+    let name = group_name(&flow.name, source);
     // A member must be allowed to read what its filter selects, and may always read the group itself.
-    source.feed().unwrap_or_else(|| client.feed().kind(KIND).prefix(&name)).group(name)
+    let own = client.feed().kind(KIND).prefix(&name);
+    let own = if flow.without_start.contains(&source.name()) { own } else { own.from_start() };
+    source.feed().unwrap_or(own).group(name)
 }
 
 /// The group's partition that holds the lease for a partition of another source. Numbered partitions are spread evenly.
@@ -39,15 +43,24 @@ pub(super) fn slot(partition: &str, slots: u16) -> u16 {
 }
 
 /// Asks Berth whether this process may use the source's group.
-pub(crate) async fn check(client: &Client, flow: &str, source: &dyn Source) -> Result<(), Unfit> {
+pub(crate) async fn check(client: &Client, flow: &Flow, source: &dyn Source) -> Result<(), Unfit> {
     if source.sharing() == Sharing::Everywhere {
         return Ok(());
     }
     let Err(error) = group(client, flow, source).status().await else { return Ok(()) };
     let cause = match error.code() {
-        Some(Code::NotFound | Code::Deleted | Code::Rejected) => return Ok(()),
+        Some(Code::NotFound | Code::Deleted | Code::Rejected) if !flow.without_start.contains(&source.name()) => {
+            return Ok(());
+        }
+        Some(Code::NotFound | Code::Deleted | Code::Rejected) => {
+            let skipping = if source.feed().is_some() { ", `from = \"now\"` to skip them, or a past time" } else { "" };
+            format!(
+                "the source has no position under this flow's name, so say where it begins. Add `from = \"start\"` to send its \
+                 past records too{skipping}. A renamed flow keeps its position only under its former name"
+            )
+        }
         Some(Code::UnknownKind) => "a flow needs consumer groups; switch on `[feed]` at Berth's nodes".to_owned(),
-        Some(Code::Forbidden) => format!("the token needs the role write:{KIND}:connect/{flow}/"),
+        Some(Code::Forbidden) => format!("the token needs the role write:{KIND}:connect/{}/", flow.name),
         _ => return Err(crate::feed::unfit("", &error)),
     };
     Err(Invalid::new("", cause).into())

@@ -26,6 +26,8 @@ mod testing;
 mod tests;
 mod worker;
 
+use std::collections::BTreeSet;
+
 pub(crate) use binding::Binding;
 pub(crate) use guard::Guard;
 pub(crate) use leases::{check as check_leases, obstacle as obstacle_to_leases};
@@ -42,6 +44,8 @@ pub(crate) struct Flow {
     pub(crate) name: String,
     pub(crate) incidents: Incidents,
     pub(crate) sources: Vec<Box<dyn Source>>,
+    /// The names of the sources that may only continue, because nobody has said where they begin.
+    pub(crate) without_start: BTreeSet<String>,
     pub(crate) steps: Steps,
     pub(crate) sink: Box<dyn Sink>,
     pub(crate) dead_letters: Option<Box<dyn DeadLetters>>,

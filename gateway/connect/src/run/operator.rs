@@ -40,7 +40,7 @@ pub(crate) async fn repair(
         ));
     }
     let groups: Vec<_> =
-        sources.into_iter().map(|source| (&**source, leases::group(client, &runtime.flow.name, &**source))).collect();
+        sources.into_iter().map(|source| (&**source, leases::group(client, &runtime.flow, &**source))).collect();
     for (_, group) in &groups {
         await_no_members(group).await?;
     }

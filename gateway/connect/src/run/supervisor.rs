@@ -75,7 +75,7 @@ pub(crate) async fn supervise(runtime: Arc<Runtime>, client: Client, member: Str
                 match source.sharing() {
                     Sharing::Everywhere => supervisor.run_everywhere(shutdown).await,
                     Sharing::Leased => {
-                        let group = leases::group(client, &runtime.flow.name, &**source);
+                        let group = leases::group(client, &runtime.flow, &**source);
                         supervisor.run_leased(group.manual_member(member), shutdown).await;
                     }
                 }

@@ -1,6 +1,6 @@
 //! Drivers in memory for tests. They share one [`World`], whose calls fail at random, before or after they take effect.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -70,6 +70,7 @@ impl World {
             name: "test".to_owned(),
             incidents: Incidents::default(),
             sources: vec![Box::new(self.clone())],
+            without_start: BTreeSet::new(),
             steps: Steps::jq(jq).unwrap(),
             sink: Box::new(self.clone()),
             dead_letters: Some(Box::new(self.clone())),

@@ -42,8 +42,10 @@ impl Shop {
     }
 
     async fn sync(&self, group: &str, member: &str) -> Answer {
-        let (path, body) =
-            (format!("/v1/entities/berth-consumer/{group}/sync"), json!({ "member": member, "filter": {} }));
+        let (path, body) = (
+            format!("/v1/entities/berth-consumer/{group}/sync"),
+            json!({ "member": member, "filter": {}, "from": "start" }),
+        );
         self.cluster.ask("POST", &path, &[("content-type", "application/json")], &body.to_string()).await
     }
 

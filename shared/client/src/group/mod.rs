@@ -31,7 +31,7 @@ const CHECK_DEADLINE: Duration = Duration::from_secs(2);
 /// ```no_run
 /// # async fn send_mails(_: &[berth_client::FeedEvent]) -> Result<(), berth_client::Error> { Ok(()) }
 /// # async fn run(client: berth_client::Client) -> Result<(), berth_client::Error> {
-/// let mut member = client.feed().kind("cart").group("mailer").join().await?;
+/// let mut member = client.feed().kind("cart").from_now().group("mailer").join().await?;
 /// while let Some(page) = member.next().await? {
 ///     send_mails(page.events()).await?;
 ///     page.commit();
@@ -61,7 +61,8 @@ pub struct GroupStatus {
 
 impl Feed {
     /// The consumer group `name`, which reads these kinds, prefix and view. All its members must use the same ones, and be allowed
-    /// to read everything that they select. `from_now` and `from_time` apply when the group is created or reset.
+    /// to read everything that they select. A new group needs `from_now`, `from_start` or `from_time`, or it is
+    /// rejected with `no-start`. They apply only when the group is created or reset.
     pub fn group(self, name: impl Into<String>) -> Group {
         Group { feed: self, name: name.into() }
     }
@@ -94,7 +95,7 @@ impl Group {
     /// rejected with `has-members` while the group has members.
     pub async fn reset(&self) -> Result<(), Error> {
         self.check_parameters()?;
-        let body = json!({ "filter": self.filter(), "from": self.start() });
+        let body = json!({ "filter": self.filter(), "from": self.start().unwrap_or("start") });
         self.entity().execute("reset", body).without_state().await.map(drop)
     }
 
@@ -113,8 +114,8 @@ impl Group {
         Filter { kinds: &parameters.kinds, prefix: &parameters.prefix, view: parameters.view.unwrap_or("events") }
     }
 
-    fn start(&self) -> &str {
-        self.feed.parameters.from.as_deref().unwrap_or("start")
+    fn start(&self) -> Option<&str> {
+        self.feed.parameters.from.as_deref()
     }
 
     fn check_parameters(&self) -> Result<(), Error> {

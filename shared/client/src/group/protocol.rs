@@ -9,7 +9,8 @@ pub(super) const KIND: &str = "berth-consumer";
 pub(super) struct Request<'a> {
     pub(super) member: &'a str,
     pub(super) filter: Filter<'a>,
-    pub(super) from: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) from: Option<&'a str>,
     pub(super) reports: Vec<Report>,
     pub(super) leave: bool,
 }

@@ -25,6 +25,7 @@ type job struct {
 
 type call struct {
 	Op, Kind, ID, Command, Key, History, Prefix, Sender, Name string
+	From                                                      string
 	Traceparent                                               string
 	Body                                                      any
 	IfVersion, Offset                                         *uint64
@@ -204,6 +205,7 @@ func (c call) follow(ctx context.Context, client *berth.Client, emit func(any) i
 			return emitEvents(page.Events, page.RestoredTo)
 		})
 	case "group":
+		filter.From = c.From
 		group := berth.Group{Name: c.Name, Filter: filter, AcceptHistoryChanges: c.Resumes}
 		pages := client.Consume(ctx, group)
 		if c.PageMs > 0 {

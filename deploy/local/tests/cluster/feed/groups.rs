@@ -11,7 +11,7 @@ async fn run(cluster: &Cluster, group: &str, command: &str, body: Value) -> Valu
 }
 
 async fn sync(cluster: &Cluster, group: &str, filter: &Value, reports: Value) -> Value {
-    run(cluster, group, "sync", json!({ "member": "m", "filter": filter, "reports": reports })).await
+    run(cluster, group, "sync", json!({ "member": "m", "filter": filter, "from": "start", "reports": reports })).await
 }
 
 async fn cursor(cluster: &Cluster, query: &str) -> Value {
@@ -32,7 +32,7 @@ async fn no_group_is_made_for_an_unreadable_filter() {
 #[tokio::test(start_paused = true)]
 async fn a_cursor_of_another_partition_is_refused() {
     let (cluster, filter) = (Cluster::start(23, &["*"]).await, json!({}));
-    run(&cluster, "g", "sync", json!({ "member": "m", "filter": filter, "leave": true })).await;
+    run(&cluster, "g", "sync", json!({ "member": "m", "filter": filter, "from": "start", "leave": true })).await;
     run(&cluster, "g", "double", json!({})).await;
     let epoch = sync(&cluster, "g", &filter, json!([])).await["reply"]["held"][2]["epoch"].clone();
     for (partition, epoch, code) in [
@@ -55,7 +55,7 @@ async fn a_cursor_of_another_partition_is_refused() {
 async fn a_group_begins_wherever_the_feed_does() {
     let cluster = Cluster::start(24, &["*"]).await;
     let ahead = Timestamp::from_micros(cluster.seams.clock.wall_micros() + 900_000).to_string();
-    for (number, from) in [&*ahead, "", "1960-01-01T00:00:00Z"].into_iter().enumerate() {
+    for (number, from) in [&*ahead, "start", "1960-01-01T00:00:00Z"].into_iter().enumerate() {
         let body = json!({ "member": "m", "filter": {}, "from": from });
         let answer = run(&cluster, &number.to_string(), "sync", body).await;
         assert_eq!(answer["reply"]["members"], 1, "{answer}");

@@ -80,8 +80,7 @@ impl Client {
             report
         };
         let reports: Vec<Value> = held.iter().map(report).collect();
-        let body =
-            json!({ "member": format!("member-{}", self.number), "filter": { "kinds": [TICKET] }, "reports": reports });
+        let body = json!({ "member": format!("member-{}", self.number), "filter": { "kinds": [TICKET] }, "from": "start", "reports": reports });
         let parse = |answer: &Answer| {
             let body = success(answer)?;
             let stored = positions(&body["state"])?;

@@ -63,7 +63,7 @@ pub struct SyncRequest {
     #[schemars(length(min = 1, max = 64))]
     pub member: String,
     pub filter: Filter,
-    /// Where a new group starts. An existing group ignores it.
+    /// Where a new group starts: `start`, `now`, or a past time. A new group needs it, and an existing one ignores it.
     #[serde(default)]
     pub from: Start,
     #[serde(default)]
@@ -102,6 +102,7 @@ pub enum View {
 #[serde(try_from = "String")]
 pub enum Start {
     #[default]
+    Unnamed,
     Beginning,
     Now,
     At(Timestamp),
@@ -156,6 +157,11 @@ pub enum Refusal {
     NoGroup,
     #[error("the filter is invalid: {0}")]
     InvalidFilter(String),
+    #[error(
+        "the group is new, so say where it begins: `from` (in Python, `since`) is \"now\" to skip past events, \"start\" to \
+         process them all, or a past time"
+    )]
+    NoStart,
     #[error("from is in the future; use start, now, or a past time")]
     FutureStart,
     #[error("the group has another filter, which its state shows; use that filter, or another group")]
@@ -194,6 +200,10 @@ impl Consumer {
         match command {
             Command::Sync(request) if state.filter.is_none() => {
                 request.filter.check()?;
+                // Members may send mail or charge cards, so neither repeating the past nor skipping it is a safe guess.
+                if request.from == Start::Unnamed {
+                    return Err(Refusal::NoStart);
+                }
                 let created = Event::Created { filter: request.filter.clone(), from: request.from.time(now)?, at: now };
                 let mut new = State::default();
                 new.apply(&created);
@@ -277,7 +287,7 @@ impl Start {
     /// `now` becomes a fixed time. Otherwise each new holder of a partition without a cursor would skip to its own present.
     fn time(self, now: Timestamp) -> Result<Option<Timestamp>, Refusal> {
         match self {
-            Self::Beginning => Ok(None),
+            Self::Unnamed | Self::Beginning => Ok(None),
             Self::Now => Ok(Some(now)),
             Self::At(time) if time <= now + AHEAD_MAX => Ok(Some(time)),
             Self::At(_) => Err(Refusal::FutureStart),
@@ -290,7 +300,8 @@ impl TryFrom<String> for Start {
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         match text.as_str() {
-            "" | "start" => Ok(Self::Beginning),
+            "" => Ok(Self::Unnamed),
+            "start" => Ok(Self::Beginning),
             "now" => Ok(Self::Now),
             time if time.parse().is_ok_and(|time: jiff::Timestamp| time < jiff::Timestamp::UNIX_EPOCH) => {
                 Ok(Self::Beginning)
@@ -305,6 +316,7 @@ impl Rejection for Refusal {
         match self {
             Self::NoGroup => "no-group",
             Self::InvalidFilter(_) => "invalid-filter",
+            Self::NoStart => "no-start",
             Self::FutureStart => "future-start",
             Self::OtherFilter => "other-filter",
             Self::NoPartition { .. } | Self::RepeatedPartition(_) => "invalid-report",

@@ -62,13 +62,14 @@ impl Group {
     }
 
     fn sync(&mut self, member: &str, reports: Value) -> Reply {
-        let reply = self.run("sync", json!({ "member": member, "filter": filter(), "reports": reports })).unwrap();
+        let body = json!({ "member": member, "filter": filter(), "from": "start", "reports": reports });
+        let reply = self.run("sync", body).unwrap();
         self.known.insert(member.to_owned(), reply.held.clone());
         reply
     }
 
     fn leave(&mut self, member: &str) {
-        self.run("sync", json!({ "member": member, "filter": filter(), "leave": true })).unwrap();
+        self.run("sync", json!({ "member": member, "filter": filter(), "from": "start", "leave": true })).unwrap();
     }
 
     /// Lets two seconds pass, in which each member syncs once and releases its surplus. Returns how many partitions each has.
@@ -155,6 +156,18 @@ fn lag_follows_reports_and_grows_without_them() {
 }
 
 #[test]
+fn only_the_first_member_must_name_a_start() {
+    let mut group = Group::new();
+    let unnamed = json!({ "member": "b", "filter": filter() });
+    assert_eq!(group.run("sync", unnamed.clone()), Err("no-start"));
+    assert_eq!(group.run("sync", json!({ "member": "b", "filter": filter(), "from": "" })), Err("no-start"));
+
+    group.run("sync", json!({ "member": "a", "filter": filter(), "from": "now" })).unwrap();
+    assert_eq!(group.run("sync", unnamed).unwrap().members, 2);
+    assert_eq!(group.state().from, Some(start()));
+}
+
+#[test]
 fn now_is_fixed_when_the_group_is_created() {
     let mut group = Group::new();
     let sync = |member: &str, from: &str| json!({ "member": member, "filter": filter(), "from": from });
@@ -195,7 +208,8 @@ fn reset_and_double_need_an_empty_group() {
 
 #[test]
 fn mistakes_are_refused_by_name() {
-    let sync = |filter: Value, reports: Value| json!({ "member": "a", "filter": filter, "reports": reports });
+    let sync =
+        |filter: Value, reports: Value| json!({ "member": "a", "filter": filter, "from": "start", "reports": reports });
     let both = || json!({ "kinds": ["cart", "account"] });
     let report = json!({ "partition": 0, "epoch": 1 });
     let _ = Scenario::new(Consumer::new())
