@@ -95,7 +95,10 @@ def node_away(release: Release) -> None:
 def wrong_flow(release: Release) -> None:
     def with_flow(kind: str, program: str) -> Release:
         flow = {"from": [{"feed": kind, "from": "start"}], "steps": [{"jq": program}], "to": {"commands": True}}
+        flow["dead_letters"] = {"folder": "/failed"}
         values = [f"--set={NO_VOLUMES},feed.kinds={{counter}},connect.replicas=1", f"--set-json=connect.flows.copy={json.dumps(flow)}"]
+        values.append('--set-json=connect.extraVolumes=[{"name":"failed","emptyDir":{}}]')
+        values.append('--set-json=connect.extraVolumeMounts=[{"name":"failed","mountPath":"/failed"}]')
         return Release(release.options, [*release.arguments, *values])
 
     def require_flow() -> None:

@@ -38,6 +38,9 @@ The lists of keys repeat those of gateway/connect/src, and tests/flows.py compar
 {{- fail (printf "%s.to.table holds current states, so every source must be a feed with `view: states`" $.where) -}}
 {{- end -}}
 {{- end -}}
+{{- if and $flow.to.commands (not $flow.dead_letters) -}}
+{{- fail (printf "%s.to.commands needs dead_letters in its flow, because only a replay can send a rejected command again" .where) -}}
+{{- end -}}
 {{- with $flow.dead_letters -}}
 {{- include "berth.checkDriver" (dict "where" (print $.where ".dead_letters") "table" . "keys" (list "folder" "table")) -}}
 {{- if and .table (not (or .postgres .sqlite $flow.to.postgres $flow.to.sqlite)) -}}

@@ -27,7 +27,7 @@ def flows_reach_the_program_unchanged(helm: str) -> None:
     flow = {
         "from": [{"kafka": "broker:9092", "topic": "007", "tls": {}, "properties": {"queued.max.messages.kbytes": 1000000}}],
         "steps": [{"jq": "select(.a < 1 and .b == \"\\\\ $(HOME) {{ x }} ü '''\")\n\t| .c # note\n"}],
-        "to": {"commands": True, "ratio": 0.5},
+        "to": {"files": "/out", "ratio": 0.5},
     }
     stored = file_of(Rendered(helm, with_flow({**flow, "dead_letters": None})))["flows"]["carts"]
     assert json.dumps(stored, sort_keys=True) == json.dumps(flow, sort_keys=True), stored
@@ -67,6 +67,7 @@ def flows_that_cannot_work_are_refused(helm: str) -> None:
         'Add "account" to feed.kinds': {"from": [{"feed": "account"}]},
         'Add "*" to feed.kinds': {"from": [{"feed": "*"}]},
         "needs dead_letters": {"from": [{"webhook": "0.0.0.0:8088"}]},
+        "commands needs dead_letters": {"to": {"commands": True}},
         "holds current states": {"to": {"postgres": "SHOP_URL", "table": "carts"}},
         "needs a database": {"to": {"commands": True}, "dead_letters": {"table": "failed"}},
     }

@@ -19,7 +19,7 @@ ALL_PODS: Object = {
     "auth": KEYS,
     "replicate": REPLICATE,
     "feed": {"kinds": ["cart"]},
-    "connect": {"flows": {"carts": {"from": [{"feed": "cart"}], "to": {"commands": True}}}},
+    "connect": {"flows": {"carts": {"from": [{"feed": "cart"}], "to": {"files": "/out"}}}},
     "grpcRoute": {"enabled": True, "parentRefs": [{"name": "public"}]},
     "networkPolicy": {"adminFrom": [{"podSelector": {}}]},
 }

@@ -90,6 +90,7 @@ impl Definition {
         let steps = self.steps()?;
         let sources = self.sources().await?;
         let unstarted = from.iter().zip(&sources).filter(|(table, _)| self.lacks_start(table));
+        let has_server = |table| has_any(table, &["postgres", "sqlite", "kafka", "nats"]);
         Ok(Flow {
             name: self.context.flow.clone(),
             incidents: self.context.incidents.clone(),
@@ -100,6 +101,7 @@ impl Definition {
             dead_letters: self.dead_letters().await.map_err(|invalid| self.below("dead_letters", invalid))?,
             erasures: self.erasures(),
             guard: (sends_commands || reads_files).then(|| Guard::new(&self.context)),
+            has_ledgers: sends_commands || reads_files || from.iter().chain([to]).any(has_server),
             binding: to.get("postgres").or(to.get("sqlite")).map(|_| Binding::new(&self.context)),
         })
     }
@@ -244,8 +246,11 @@ pub(crate) async fn check(flow: &Flow, client: &Client) -> Result<Vec<String>, I
         checks.push(("to".to_owned(), flow.sink.check()));
         checks.extend(flow.dead_letters.as_ref().map(|letters| ("dead_letters".to_owned(), letters.check())));
     }
+    if flow.has_ledgers {
+        checks.push((String::new(), crate::witness::check_role(client, &flow.name).boxed()));
+    }
     let checks = checks.into_iter().map(|(key, check)| async move {
-        let path = format!("flows.{}.{key}", flow.name);
+        let path = below(&format!("flows.{}", flow.name), Invalid::new(key, "")).key;
         match tokio::time::timeout(CHECK_MAX, check).await {
             Ok(Ok(())) => Ok(None),
             Ok(Err(Unfit::Invalid(invalid))) => Err(below(&path, invalid)),
@@ -329,6 +334,7 @@ mod tests {
             (format!("{from}{to}steps = [{{ jq = '.' }}, {{ jq = '.a +' }}]"), "flows.f.steps[1].jq: jq expects"),
             (format!("{from}{to}steps = [{{ enrich = 'a', id = '.id' }}]"), "flows.f.steps[0]: missing key `as`"),
             (format!("{from}to = {{ commands = true, files = 'x' }}"), "flows.f.to: may have only one of"),
+            (format!("{from}{to}"), "flows.f.to.commands: needs `dead_letters`"),
             (format!("{from}{to}dead_letters = 'failed'"), "flows.f.dead_letters: must be a table"),
             (format!("{from}{to}dead_letters = {{ table = 'x' }}"), "flows.f.dead_letters.table: needs a database"),
         ] {

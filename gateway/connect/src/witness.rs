@@ -1,25 +1,30 @@
 //! What a flow remembers in Berth about another system, so that it notices when that system was restored or replaced. It is an
-//! entity below `berth-import/FLOW/`. A flow that may not write there remembers only while its process runs, and warns.
+//! entity below `berth-import/FLOW/`.
 
+use std::time::Duration;
+
+use berth_client::{Client, Code};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::json;
 
-use crate::driver::{Context, Error};
-use crate::files::store::{self, KIND, Store};
+use crate::driver::{Context, Error, Invalid, Unfit};
+use crate::files::store::{KIND, Store};
+use crate::run::UNREACHED_VERSION;
+
+const PROBE_DEADLINE: Duration = Duration::from_secs(3);
 
 pub(crate) struct Witness<T> {
     store: Store,
-    flow: String,
     known: T,
-    is_durable: bool,
 }
 
 impl<T: Default + PartialEq + Serialize + DeserializeOwned> Witness<T> {
     /// `role` and the name of the flow's `source` select the entity.
     pub(crate) fn new(context: &Context, role: &str, source: &str) -> Self {
-        let (flow, source) = (context.flow.clone(), blake3::hash(source.as_bytes()).to_hex());
-        let store = Store::new(&context.client, &format!("{flow}/{role}/{}", &source[..16]));
-        Self { store, flow, known: T::default(), is_durable: true }
+        let source = blake3::hash(source.as_bytes()).to_hex();
+        let store = Store::new(&context.client, &format!("{}/{role}/{}", context.flow, &source[..16]));
+        Self { store, known: T::default() }
     }
 
     /// What was last loaded or saved.
@@ -27,50 +32,32 @@ impl<T: Default + PartialEq + Serialize + DeserializeOwned> Witness<T> {
         &self.known
     }
 
-    /// False once Berth has refused to keep it.
-    pub(crate) fn is_durable(&self) -> bool {
-        self.is_durable
-    }
-
     pub(crate) async fn load(&mut self) -> Result<(), Error> {
-        if self.is_durable {
-            match self.store.load().await {
-                Ok(known) => self.known = known.unwrap_or_default(),
-                Err(error) => self.tolerate(error)?,
-            }
-        }
+        self.known = self.store.load().await?.unwrap_or_default();
         Ok(())
     }
 
     /// Fails with [`Error::Fenced`] if another process has saved since the last load.
     pub(crate) async fn save(&mut self, known: T) -> Result<(), Error> {
-        if self.is_durable
-            && known != self.known
-            && let Err(error) = self.store.save_numbered(&known).await
-        {
-            self.tolerate(error)?;
+        if known != self.known {
+            self.store.save_numbered(&known).await?;
         }
         self.known = known;
         Ok(())
     }
+}
 
-    fn tolerate(&mut self, error: store::Error) -> Result<(), Error> {
-        match error {
-            error if error.is_unavailable() => {
-                let flow = &self.flow;
-                tracing::warn!(
-                    flow,
-                    "the flow cannot tell whether its database is shared with another Berth cluster, or was restored while the \
-                     flow was stopped; that needs the role write:{KIND}:{flow}/"
-                );
-                self.is_durable = false;
-                Ok(())
-            }
-            store::Error::Fenced => Err(Error::Fenced),
-            error @ store::Error::Foreign(_) => Err(Error::Fatal(error.to_string())),
-            error => Err(Error::Outage(error.to_string())),
-        }
-    }
+/// Asks Berth whether the flow may keep its witnesses, and its other entities below `berth-import/FLOW/`.
+pub(crate) async fn check_role(client: &Client, flow: &str) -> Result<(), Unfit> {
+    let probe = client.entity(KIND, format!("{flow}/lineage")).execute("store", json!({ "ledger": null }));
+    let Err(error) = probe.if_version(UNREACHED_VERSION).deadline(PROBE_DEADLINE).await else { return Ok(()) };
+    let remedy = match error.code() {
+        Some(Code::VersionMismatch | Code::NotFound | Code::Deleted) => return Ok(()),
+        Some(Code::UnknownKind) => "switch on `[feed]` at Berth's nodes".to_owned(),
+        Some(Code::Forbidden) => format!("give the token the role write:{KIND}:{flow}/"),
+        _ => return Err(crate::feed::unfit("", &error)),
+    };
+    Err(Invalid::new("", format!("must keep notes in Berth, by which it notices a restore; {remedy}")).into())
 }
 
 /// 32 random hexadecimal digits.
@@ -78,15 +65,34 @@ pub(crate) fn random_name() -> String {
     format!("{:032x}", rand::random::<u128>())
 }
 
-/// The context of a flow whose Berth refuses every request for lack of a role.
+/// The context of a flow whose Berth keeps only ledgers, and fences nobody.
 #[cfg(test)]
-pub(crate) fn forbidden_context() -> Context {
+pub(crate) fn context_with_ledgers() -> Context {
+    use http::header::CONTENT_TYPE;
+    use http::{StatusCode, Uri};
+    use serde_json::Value;
+
+    let ledgers = std::sync::Arc::new(parking_lot::Mutex::new(std::collections::HashMap::new()));
+    let answer = move |uri: Uri, body: bytes::Bytes| {
+        let path = uri.path().trim_end_matches("/store");
+        let mut ledgers = ledgers.lock();
+        if let Ok(body) = serde_json::from_slice::<Value>(&body) {
+            ledgers.insert(path.to_owned(), json!({ "kind": KIND, "id": "", "version": 1, "state": body["ledger"] }));
+        }
+        std::future::ready(match ledgers.get(path) {
+            Some(entity) => (StatusCode::OK, [(CONTENT_TYPE, "application/json")], entity.to_string()),
+            None => (
+                StatusCode::NOT_FOUND,
+                [(CONTENT_TYPE, "application/problem+json")],
+                r#"{"code":"not-found"}"#.to_owned(),
+            ),
+        })
+    };
+
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
-    let client = berth_client::Client::new(format!("http://{}", listener.local_addr().unwrap())).unwrap();
-    let refusal =
-        (http::StatusCode::FORBIDDEN, [("content-type", "application/problem+json")], r#"{"code":"forbidden"}"#);
-    let berth = axum::Router::new().fallback(move || async move { refusal });
+    let client = Client::new(format!("http://{}", listener.local_addr().unwrap())).unwrap();
+    let berth = axum::Router::new().fallback(answer);
     tokio::spawn(axum::serve(tokio::net::TcpListener::from_std(listener).unwrap(), berth).into_future());
     Context::new("flow", client)
 }

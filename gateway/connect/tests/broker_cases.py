@@ -1,10 +1,9 @@
 """The tests that every broker must pass, as a sink and as a source. A "channel" is a topic or a stream."""
 
 import contextlib
-import hashlib
 import json
-import re
 import random
+import re
 import threading
 import time
 import unittest
@@ -16,14 +15,15 @@ from typing import Any, Protocol
 from cluster import Berth, shared_berth
 from connector import PROGRAM, Connector
 from kills import ENTITIES, KILLS, KIND, Server, compare, inflict_faults, output_equals_histories
-from support import EARLIER, PROGRAMS, Program, folder, unique
+from support import EARLIER, folder, unique
 
-from harness import HOST, ask, free_port, until
+from harness import until
 
 TO_COMMANDS = """
     steps = [{ jq = '{kind: "counter", id: .data.id, command: "add", body: {by: .data.by}}' }]
     to = { commands = true }
 """
+LETTERS = 'dead_letters = { folder = "failed" }'
 
 
 class Broker(Protocol):
@@ -227,25 +227,6 @@ class Cases(unittest.TestCase):
             self.broker.publish(channel, additions(self.entity, 2))
             self.copy(connector, 1, 2)
 
-    def test_a_second_cluster_without_the_role_stops(self) -> None:
-        channel, keys, ports, token = self.broker.create(), folder("keys") / "keys.toml", (free_port(), free_port()), "0123456789abcdef" * 2
-        roles = ["write:berth-consumer:connect/", "read:berth-import"]
-        keys.write_text(f'[[keys]]\nname = "connect"\nhash = "sha256:{hashlib.sha256(token.encode()).hexdigest()}"\nroles = {roles}\n')
-        self.broker.publish(channel, additions(self.entity, 1))
-        self.copy(self.copier_of(channel), 1)
-        with Berth() as other:
-            addresses = {"BERTH_LISTEN": f"{HOST}:{ports[0]}", "BERTH_ADMIN_LISTEN": f"{HOST}:{ports[1]}"}
-            settings = {**other.gateway.settings, **addresses, "BERTH_AUTH__KEYS_FILE": str(keys)}
-            variables = {"BERTH_CONNECT_URL": f"http://{HOST}:{ports[0]}", "BERTH_TOKEN": token}
-            second = Connector(other, self.copier_of(channel).config.read_text(), variables)
-            with Program("gateway", [str(PROGRAMS / "berth-gateway")], settings):
-                until("the gateway is ready", lambda: ask(ports[1], "GET", "/readyz")[0] == 200)
-                second.start()
-                self.await_stop(second, "belongs to another Berth cluster")
-                self.repair(second, "reset")
-                self.copy(second, 1)
-        self.assertIn(f"write:berth-import:{self.flow}/", second.log())
-
     def test_a_source_outlives_its_deleted_position(self) -> None:
         channel = self.broker.create()
         self.broker.publish(channel, additions(self.entity, 1, 2))
@@ -338,7 +319,7 @@ def channel_equals_histories(broker: Broker) -> None:
 def histories_equal_channel(broker: Broker) -> None:
     """A channel's records become commands during the faults of `inflict_faults`."""
     channel = broker.create()
-    flow = f"[flows.{unique('kills')}]\nfrom = [{broker.source(channel)}]\n{TO_COMMANDS}"
+    flow = f"[flows.{unique('kills')}]\nfrom = [{broker.source(channel)}]\n{TO_COMMANDS}{LETTERS}"
     with Berth(nodes=3) as berth:
         first, second = Connector(berth, flow), Connector(berth, flow)
         with publishing(broker, channel) as ids:
@@ -364,7 +345,7 @@ def both_ways_hold(
     """Records go from the first channel to entities, and their events to the second. `kills` are those of two connectors and of the
     servers, each of which waits until the cluster `is_whole`. `read` returns a channel's values for the final comparison."""
     (incoming, outgoing), (connector_kills, server_kills), flow = channels, kills, unique("kills")
-    flows = f"[flows.{flow}-in]\nfrom = [{broker.source(incoming)}]\n{TO_COMMANDS}\n"
+    flows = f"[flows.{flow}-in]\nfrom = [{broker.source(incoming)}]\n{TO_COMMANDS}{LETTERS}\n"
     flows += f'[flows.{flow}-out]\nfrom = [{{ feed = "{KIND}" }}]\nto = {broker.sink(outgoing)}'
     assert broker.server, "the broker cannot be killed"
     with Berth() as berth, Connector(berth, flows) as first, Connector(berth, flows) as second:

@@ -19,18 +19,22 @@ class Commands(unittest.TestCase):
         berth, name, source, letters = shared_berth(), unique("commands"), folder("commands") / "in.ndjson", folder("letters")
         commands = [("open", None), ("withdraw", {"amountCents": 5}), ("deposit", {"amountCents": 1})]
         records = [{"kind": "account", "id": name, "command": command, "body": body} for command, body in commands]
-        source.write_text("".join(json.dumps(record) + "\n" for record in records))
+        lines = [json.dumps(record) + "\n" for record in records]
+        source.write_text("".join(lines[:2]))
         flow = f'[flows.{name}]\nfrom = [{{ files = "{source}" }}]\nto = {{ commands = true }}\n'
 
         def amounts():
             return [(event["type"], event["data"]["amountCents"]) for event in berth.history("account", name)[1:]]
 
-        # Without dead letters, the flow stops where a kill would be worst: Berth has rejected the command, and nothing says so.
-        with Connector(berth, flow) as connector:
-            until("the rejection stops the flow", lambda: "insufficient-funds" in connector.log())
-            connector.kill()
+        self.assertIn("needs `dead_letters`", Connector(berth, flow).refusal())
+        with Connector(berth, flow + f'dead_letters = {{ folder = "{letters}" }}\n') as connector:
+            [path] = until("the rejection is a letter", lambda: list(letters.glob("*/*.json")))
+            # This is what a kill leaves at the worst moment: Berth has rejected the command, and nothing says so.
+            self.assertEqual((connector.stop(), connector.run("reset", name).returncode), (0, 0))
+            path.unlink()
+
             berth.command("account", name, "deposit", {"amountCents": 100})
-            connector.config.write_text(flow + f'dead_letters = {{ folder = "{letters}" }}\n')
+            source.write_text("".join(lines))
             connector.start()
             until("the last record has taken effect", lambda: len(amounts()) > 1)
             self.assertEqual(amounts(), [("deposited", 100), ("deposited", 1)])

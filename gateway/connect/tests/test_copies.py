@@ -5,7 +5,7 @@ import unittest
 from contextlib import closing
 
 import test_flows
-from broker_cases import TO_COMMANDS, added, additions
+from broker_cases import LETTERS, TO_COMMANDS, added, additions
 from cluster import Berth
 from connector import Connector
 from nats_broker import JetStream
@@ -35,7 +35,8 @@ class Copy(unittest.TestCase):
             flow = test_flows.Flow(staging)
             flow.add(7)
             steps = """[{ jq = '{kind: "counter", id: "rows", command: "add", body: {by: .}}' }]"""
-            rows = f'[flows.rows]\nfrom = [{{ sqlite = "{outbox}", outbox = "outbox" }}]\nsteps = {steps}\nto = {{ commands = true }}'
+            rows = f'[flows.rows]\nfrom = [{{ sqlite = "{outbox}", outbox = "outbox" }}]\nsteps = {steps}\n'
+            rows += f"to = {{ commands = true }}\n{LETTERS}"
 
             with staging, flow.connector(".data.by", more=rows) as connector:
                 refusals = "the consumer group of"
@@ -62,7 +63,7 @@ class Copy(unittest.TestCase):
 
         before = streams()
         copy = {"BERTH_ARCHIVE__RESTORE_FROM": str(archive), "BERTH_ARCHIVE__RESTORE": "latest", "BERTH_ARCHIVE__COPY": "true"}
-        reading = f"[flows.reading]\nfrom = [{broker.source(incoming)}]\n{TO_COMMANDS}"
+        reading = f"[flows.reading]\nfrom = [{broker.source(incoming)}]\n{TO_COMMANDS}{LETTERS}"
         writing = f'[flows.writing]\nfrom = [{{ feed = "counter", prefix = "sent" }}]\nto = {broker.sink(outgoing)}'
         with Berth(shards=1, node_settings=copy) as staging, Connector(staging, f"{reading}\n{writing}") as connector:
             for flow in ("reading", "writing"):

@@ -78,20 +78,26 @@ class Files(unittest.TestCase):
 
     def test_files_are_added_grow_and_are_repaired_but_must_not_change(self):
         first, second = self.folder / "1.csv", self.folder / "2.ndjson"
+        output = folder("out")
+        sink = f'to = {{ files = "{output}" }}'
+
+        def written():
+            return [json.loads(line) for path in visible(output) for line in path.read_text().splitlines()]
+
         save(first, f"id;by\n{self.name};1\n{self.name}\n{self.name};3\n")
-        with self.flow(f'from = [{{ files = "{self.folder}" }}]', ADD, "to = { commands = true }") as connector:
+        with self.flow(f'from = [{{ files = "{self.folder}" }}]', 'steps = [{ jq = ".by | tonumber" }]', sink) as connector:
             until("the short row stops the flow", lambda: "1.csv line 3" in connector.log())
             connector.kill()
-            self.assertEqual(self.added(), [1])
+            self.assertEqual(written(), [1])
             save(first, f"id;by\n{self.name};1\n{self.name};2\n{self.name};3\n")
             save(second, f'{{"id": "{self.name}", "by": 4}}\n')
             connector.start()
-            until("both files are read", lambda: self.added() == [1, 2, 3, 4])
+            until("both files are read", lambda: written() == [1, 2, 3, 4])
             save(first, first.read_text() + f"{self.name};5\n")
-            until("the new line is read", lambda: self.added() == [1, 2, 3, 4, 5])
+            until("the new line is read", lambda: written() == [1, 2, 3, 4, 5])
             save(second, f'{{"id": "{self.name}", "by": 6}}\n')
             until("the changed file stops the flow", lambda: "2.ndjson has changed" in connector.log())
-        self.assertEqual(self.added(), [1, 2, 3, 4, 5])
+        self.assertEqual(written(), [1, 2, 3, 4, 5])
 
     def test_a_new_file_must_have_the_columns_of_the_steps(self):
         source = f'from = [{{ files = "{self.folder}" }}]'
@@ -112,7 +118,7 @@ class Files(unittest.TestCase):
         def bytes_read():
             return int(Path(f"/proc/{connector.pid}/io").read_text().split()[1])
 
-        with self.flow(f'from = [{{ files = "{path}" }}]', ADD, "to = { commands = true }") as connector:
+        with self.flow(f'from = [{{ files = "{path}" }}]', ADD, TO_COMMANDS) as connector:
             until("the file is read", self.added)
             before = bytes_read()
             with path.open("a") as file:
@@ -137,7 +143,7 @@ class Files(unittest.TestCase):
     def test_a_compressed_file_is_not_read_again(self):
         first = f"id;by\n{self.name};1\n"
         save(self.folder / "a.csv", first)
-        with self.flow(f'from = [{{ files = "{self.folder}" }}]', ADD, "to = { commands = true }"):
+        with self.flow(f'from = [{{ files = "{self.folder}" }}]', ADD, TO_COMMANDS):
             until("the file is read", self.added)
             save(self.folder / "a.csv.gz", gzip.compress(f"{first}{self.name};2\n".encode()))
             (self.folder / "a.csv").unlink()
@@ -168,7 +174,7 @@ class Files(unittest.TestCase):
         for name in ("0.csv~", "0.csv.BAK", "0.csv.filepart", "#0.csv#"):
             save(self.folder / name, whole)
         save(path, whole[:-3])
-        with self.flow(f'from = [{{ files = "{self.folder}" }}]', ADD, "to = { commands = true }") as connector:
+        with self.flow(f'from = [{{ files = "{self.folder}" }}]', ADD, TO_COMMANDS) as connector:
             until("the flow waits for the rest", lambda: "the last line has no end" in connector.log())
             self.assertRegex(connector.log(), r"(?s)complete = true.*a\.csv.*line\W+2")
             until("the lag grows", lambda: connector.metric("berth_connect_lag_seconds") >= 1)
@@ -179,12 +185,12 @@ class Files(unittest.TestCase):
     def test_complete_files_need_no_last_line_end(self):
         source = f'from = [{{ files = "{self.folder}", complete = true }}]'
         save(self.folder / "a.csv", f"id;by\n{self.name};1")
-        with self.flow(source, ADD, "to = { commands = true }") as connector:
+        with self.flow(source, ADD, TO_COMMANDS) as connector:
             until("the line is read", self.added)
             self.assertEqual(connector.stop(), 0)
         # A line that has been read holds no later file back, and JSON shows by itself that it is whole.
         save(self.folder / "b.ndjson", f'{{"id": "{self.name}", "by": 2}}')
-        with self.flow(source.replace("true", "false"), ADD, "to = { commands = true }"):
+        with self.flow(source.replace("true", "false"), ADD, TO_COMMANDS):
             until("the second file is read", lambda: self.added() == [1, 2])
 
     def test_a_killed_source_has_one_effect_in_a_database(self):

@@ -90,7 +90,9 @@ class OwnCluster(unittest.TestCase):
         flow, place, port, admin_port = test_flows.Flow(), folder("access"), free_port(), free_port()
         certificates, token = Certificates(place / "tls"), place / "token"
         reading, grouping = f"read:counter:{flow.prefix}", f"write:berth-consumer:connect/{flow.name}/"
-        roles = {"first": [reading, grouping], "second": [reading, grouping], "reader": [reading]}
+        noting = f"write:berth-import:{flow.name}/"
+        roles = {"first": [reading, grouping, noting], "second": [reading, grouping, noting], "member": [reading, grouping]}
+        roles["reader"] = [reading]
         roles["sender"] = [reading, "write:berth-consumer:connect/copy/", "write:document"]
         keys = {name: f"{name}-0123456789abcdef0123456789abcdef" for name in roles}
         hashes = {name: hashlib.sha256(key.encode()).hexdigest() for name, key in keys.items()}
@@ -109,6 +111,7 @@ class OwnCluster(unittest.TestCase):
             until("the gateway is ready", lambda: ask(admin_port, "GET", "/readyz")[0] == 200)
             self.assertIn("needs a valid `token`", flow.connector(variables=variables).refusal())
             self.assertIn(grouping, flow.connector(variables={**variables, "BERTH_TOKEN": keys["reader"]}).refusal())
+            self.assertIn(noting, flow.connector(variables={**variables, "BERTH_TOKEN": keys["member"]}).refusal())
 
             token.write_text(keys["first"] + "\n")
             connector = flow.connector(".data.by", variables=variables)
@@ -127,10 +130,9 @@ class OwnCluster(unittest.TestCase):
                 from = [{{ feed = "counter", prefix = "{flow.prefix}", from = "start" }}]
                 steps = [{{ jq = '{{kind: "document", id, command: "put", body: {{value: .data.by}}}}' }}]
                 to = {{ commands = true }}
+                dead_letters = {{ folder = "failed" }}
             """
-            with Connector(flow.berth, copy, {**variables, "BERTH_TOKEN": keys["sender"]}) as connector:
-                until("the command arrives", lambda: flow.berth.state("document", f"{flow.prefix}2") == 2)
-                self.assertEqual(connector.log().count("write:berth-import:copy/"), 1)
+            self.assertIn("write:berth-import:copy/", Connector(flow.berth, copy, {**variables, "BERTH_TOKEN": keys["sender"]}).refusal())
 
 
 def principals(flow):

@@ -3,7 +3,7 @@
 import json
 import unittest
 
-from broker_cases import TO_COMMANDS, added, additions
+from broker_cases import LETTERS, TO_COMMANDS, added, additions
 from cluster import shared_berth
 from connector import Connector
 from kafka_broker import Kafka, own_brokers_only
@@ -26,7 +26,7 @@ class Access(unittest.TestCase):
     def test_the_listed_permissions_suffice_with_scram(self):
         broker, berth, entity = self.broker, shared_berth(), unique("entity")
         incoming, outgoing = broker.create(config={"cleanup.policy": "compact"}), broker.create()
-        flows = f"[flows.in]\nfrom = [{broker.source(incoming)}]\n{TO_COMMANDS}\n"
+        flows = f"[flows.in]\nfrom = [{broker.source(incoming)}]\n{TO_COMMANDS}{LETTERS}\n"
         flows += f'[flows.out]\nfrom = [{{ feed = "{KIND}", prefix = "{entity}" }}]\nto = {broker.sink(outgoing)}'
         connector = Connector(berth, flows)
         for amount in (1, 2):
@@ -45,7 +45,8 @@ class Access(unittest.TestCase):
             tls = f'{{ ca_file = "{authority}", certificate_file = "{ours.certificate}", key_file = "{ours.key}" }}'
             auth = f'{{ mechanism = "PLAIN", user = "{USER}", password = "SECRET" }}'
             source = f'{{ kafka = "{self.broker.cluster.address("MUTUAL")}", topic = "{topic}", tls = {tls}, auth = {auth} }}'
-            return Connector(shared_berth(), f"[flows.f]\nfrom = [{source}]\n{TO_COMMANDS}", {"SECRET": password}).run("check").stderr
+            flow = f"[flows.f]\nfrom = [{source}]\n{TO_COMMANDS}{LETTERS}"
+            return Connector(shared_berth(), flow, {"SECRET": password}).run("check").stderr
 
         for authority, password, said in (
             (ours.authority, PASSWORD, "has no topic"),

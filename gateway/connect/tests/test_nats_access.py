@@ -3,7 +3,7 @@
 import ssl
 import unittest
 
-from broker_cases import TO_COMMANDS, added, additions
+from broker_cases import LETTERS, TO_COMMANDS, added, additions
 from cluster import shared_berth
 from connector import Connector
 from kills import KIND
@@ -27,7 +27,7 @@ def configured(text):
 
 class Access(unittest.TestCase):
     def check(self, settings, secret):
-        flow = f'[flows.f]\nfrom = [{{ stream = "missing", {settings} }}]\n{TO_COMMANDS}'
+        flow = f'[flows.f]\nfrom = [{{ stream = "missing", {settings} }}]\n{TO_COMMANDS}{LETTERS}'
         done = Connector(shared_berth(), flow, {"SECRET": secret}).run("check")
         self.assertNotEqual(done.returncode, 0)
         for line in (RIGHT, WRONG, *secret.split()):
@@ -53,7 +53,7 @@ class Access(unittest.TestCase):
             return f'tls = {{ ca_file = "{authority}", certificate_file = "{ours.certificate}", key_file = "{ours.key}" }}'
 
         access = f', {tls(ours.authority)}, auth = {{ user = "shop", password = {{ file = "{password}" }} }}'
-        flows = f"[flows.in]\nfrom = [{broker.source(incoming, access)}]\n{TO_COMMANDS}\n"
+        flows = f"[flows.in]\nfrom = [{broker.source(incoming, access)}]\n{TO_COMMANDS}{LETTERS}\n"
         flows += f'[flows.out]\nfrom = [{{ feed = "{KIND}", prefix = "{entity}" }}]\nto = {broker.sink(outgoing, access)}'
         broker.publish(incoming, additions(entity, 1, 2))
         with Connector(berth, flows) as connector:

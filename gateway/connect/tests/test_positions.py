@@ -342,6 +342,7 @@ class Releases(Restores, OutboxCase):
             from = [{{ postgres = "DATABASE", outbox = "outbox" }}]
             steps = [{{ jq = '{command % (self.prefix + "a")}' }}]
             to = {{ commands = true }}
+            dead_letters = {{ folder = "failed" }}
         """
         connector = Connector(self.berth, config, {"DATABASE": self.database.url})
         place, earlier = connector.words.index(PROGRAM), str(Path(EARLIER, "berth-connect"))

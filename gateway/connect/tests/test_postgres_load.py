@@ -103,6 +103,7 @@ class Load(unittest.TestCase):
             from = [{ postgres = "DATABASE", outbox = "outbox" }]
             steps = [{ jq = '{kind: "counter", id: (. % 8 | tostring), command: "add", body: {by: .}}' }]
             to = { commands = true }
+            dead_letters = { folder = "failed" }
         """
         insert = """with made as (insert into orders select from generate_series(1, 10) returning amount)
                     insert into outbox (payload) select to_jsonb(amount) from made order by amount"""

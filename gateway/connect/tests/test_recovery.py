@@ -68,7 +68,8 @@ class Restore(unittest.TestCase):
             database.execute("create table outbox (id integer primary key, key text, payload text, berth_number bigint unique)")
             sources = {"file": f'files = "{lines}"', "rows": f'sqlite = "{outbox}", outbox = "outbox"'}
             flow = "[flows.{0}]\nfrom = [{{ {1} }}]\nsteps = [{{ jq = '{2}' }}]\nto = {{ commands = true }}\n"
-            flows = "".join(flow.format(name, source, ADD % name) for name, source in sources.items())
+            unused = 'dead_letters = { folder = "failed" }\n'
+            flows = "".join(flow.format(name, source, ADD % name) + unused for name, source in sources.items())
             # The only record of this flow is a dead letter, which is repaired and replayed in the lost time.
             wrong, letters = self.place / "wrong.ndjson", self.place / "letters"
             save(wrong, '"one"\n')

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 
-use super::{Ledger, decode, encode, gap};
+use super::{Ledger, decode, encode};
 use crate::driver::{Context, Error};
 
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -132,7 +132,7 @@ impl<P: Ordered> Bookmark<P> {
 
     /// Logs any other choice than the usual one.
     pub(crate) async fn start(&self, found: StartPosition<P>) -> Result<Start<P>, Error> {
-        let Bookmarks { context, name, ledger, .. } = &*self.all;
+        let Bookmarks { context, name, .. } = &*self.all;
         let flow = &context.flow;
         let (start, notice) = match found {
             StartPosition::Stored(position) => return Ok(Start::At(position)),
@@ -143,16 +143,8 @@ impl<P: Ordered> Bookmark<P> {
                 (Start::At(Some(position)), "Berth was restored; reading continues at the former cluster's position")
             }
             StartPosition::Foreign(position) => {
-                // The lack of a copy shows that this cluster is a new one only if it can keep copies.
                 if !context.is_preview {
                     self.copy(None).await?;
-                }
-                if !ledger.is_durable() {
-                    let cause = format!(
-                        "the position belongs to another Berth cluster. `resume` is right only if this one was restored from \
-                         it; otherwise run `berth-connect reset {flow}`, which leaves the other's position alone"
-                    );
-                    return Err(gap(cause, &position));
                 }
                 (
                     Start::Rewound(position),

@@ -1,13 +1,12 @@
 //! Notes about a flow's partitions in a broker, kept in Berth as entities `berth-import/FLOW/broker/…`. A broker cannot tell a
 //! position that it has lost from one that it never had, and these notes can. A note is written after the fact that it states, so
-//! it may be behind, but never ahead. Without the role for these entities, notes last as long as the process.
+//! it may be behind, but never ahead.
 
-use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::marker::PhantomData;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use berth_client::{Client, Code, Entity};
-use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -25,9 +24,7 @@ pub(crate) struct Ledger<N> {
     name: String,
     /// The highest sequence number that was seen. Writes have numbers, because a key for each would be stored for a day.
     number: AtomicU64,
-    is_refused: AtomicBool,
-    /// The last note of each partition that this process has written.
-    remembered: Mutex<HashMap<String, N>>,
+    note: PhantomData<fn(N) -> N>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -37,67 +34,46 @@ enum Stored<N> {
     First { number: u64, note: N },
 }
 
-impl<N: Clone + Serialize + DeserializeOwned> Ledger<N> {
+impl<N: Serialize + DeserializeOwned> Ledger<N> {
     /// `name` is unique among the flow's sources and its sink.
     pub(crate) fn new(context: &Context, name: String) -> Self {
-        let (number, is_refused, remembered) = Default::default();
-        Self { client: context.client.clone(), flow: context.flow.clone(), name, number, is_refused, remembered }
-    }
-
-    /// False once Berth has refused to keep the notes.
-    pub(crate) fn is_durable(&self) -> bool {
-        !self.is_refused.load(Ordering::Relaxed)
+        Self {
+            client: context.client.clone(),
+            flow: context.flow.clone(),
+            name,
+            number: AtomicU64::new(0),
+            note: PhantomData,
+        }
     }
 
     pub(crate) async fn load(&self, partition: &str) -> Result<Option<N>, Error> {
-        if self.is_durable() {
-            match self.entity(partition).get().await {
-                Ok(found) => {
-                    let Stored::First { number, note } = Stored::<N>::deserialize(&found.state).map_err(|_| {
-                        let id = self.id(partition);
-                        Error::Fatal(format!(
-                            "{KIND}/{id} was written by another program or a later release; delete it"
-                        ))
-                    })?;
-                    self.number.fetch_max(number, Ordering::Relaxed);
-                    return Ok(Some(note));
-                }
-                Err(error) if matches!(error.code(), Some(Code::NotFound | Code::Deleted)) => return Ok(None),
-                Err(error) => self.tolerate(partition, &error)?,
-            }
-        }
-        Ok(self.remembered.lock().get(partition).cloned())
+        let found = match self.entity(partition).get().await {
+            Ok(found) => found,
+            Err(error) if matches!(error.code(), Some(Code::NotFound | Code::Deleted)) => return Ok(None),
+            Err(error) => return Err(self.outage(partition, &error)),
+        };
+        let Stored::First { number, note } = Stored::<N>::deserialize(&found.state).map_err(|_| {
+            let id = self.id(partition);
+            Error::Fatal(format!("{KIND}/{id} was written by another program or a later release; delete it"))
+        })?;
+        self.number.fetch_max(number, Ordering::Relaxed);
+        Ok(Some(note))
     }
 
     pub(crate) async fn save(&self, partition: &str, note: N) -> Result<(), Error> {
-        self.remembered.lock().insert(partition.to_owned(), note.clone());
-        if !self.is_durable() {
-            return Ok(());
-        }
         // The time keeps the numbers rising if the entity is deleted, which does not remove its highest number.
         self.number.fetch_max(jiff::Timestamp::now().as_microsecond().unsigned_abs(), Ordering::Relaxed);
         let number = self.number.fetch_add(1, Ordering::Relaxed) + 1;
         let command = self.entity(partition).execute("store", json!({ "ledger": Stored::First { number, note } }));
         match command.without_state().sequence("broker", number, 0).deadline(DEADLINE).await {
             // If the number is too low, another process has just written a note.
-            Err(error) if error.code() != Some(&Code::Repeated) => self.tolerate(partition, &error),
+            Err(error) if error.code() != Some(&Code::Repeated) => Err(self.outage(partition, &error)),
             _ => Ok(()),
         }
     }
 
-    fn tolerate(&self, partition: &str, error: &berth_client::Error) -> Result<(), Error> {
-        if error.code() != Some(&Code::Forbidden) {
-            return Err(Error::Outage(format!("cannot keep {KIND}/{} in Berth: {error}", self.id(partition))));
-        }
-        if !self.is_refused.swap(true, Ordering::Relaxed) {
-            let flow = &self.flow;
-            tracing::warn!(
-                flow,
-                "after a restart, the flow cannot tell whether its broker has lost positions or records; that needs the role \
-                 write:{KIND}:{flow}/"
-            );
-        }
-        Ok(())
+    fn outage(&self, partition: &str, error: &berth_client::Error) -> Error {
+        Error::Outage(format!("cannot keep {KIND}/{} in Berth: {error}", self.id(partition)))
     }
 
     fn entity(&self, partition: &str) -> Entity {

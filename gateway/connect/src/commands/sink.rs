@@ -25,8 +25,8 @@ pub(crate) struct Settings {
 struct Commands {
     flow: String,
     client: Client,
-    /// The text of the flow's jq steps, if it has dead letters.
-    programs: Option<Arc<str>>,
+    /// The text of the flow's jq steps.
+    programs: Arc<str>,
     /// Shared by all partitions.
     in_flight: Arc<Semaphore>,
 }
@@ -35,8 +35,13 @@ pub(crate) async fn sink(settings: Settings, context: &Context) -> Result<Box<dy
     if !settings.commands {
         return Err(Invalid::new("commands", "must be true; each record names its own kind, id and command"));
     }
+    if !context.has_dead_letters {
+        let cause = "needs `dead_letters` in its flow, such as { folder = \"failed\" }, because only a replay can send a \
+                     rejected command again";
+        return Err(Invalid::new("commands", cause));
+    }
     let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
-    let programs = context.has_dead_letters.then(|| context.programs.as_str().into());
+    let programs = context.programs.as_str().into();
     Ok(Box::new(Commands { flow: context.flow.clone(), client: context.client.clone(), programs, in_flight }))
 }
 
@@ -97,7 +102,7 @@ impl Commands {
             let permit = self.in_flight.acquire().await;
             let outcome = orders[place].deliver(&self.client, records[place], delivery).await;
             drop(permit);
-            match self.programs.as_deref().into_iter().fold(outcome, Outcome::blaming_record) {
+            match outcome.blaming_record(&self.programs) {
                 // The source has written the letter again, which has reset its count of replays. The letter must stay until that
                 // count reaches the latest replay, whose outcome Berth still knows.
                 Outcome::Passed if records[place].is_replay() => {

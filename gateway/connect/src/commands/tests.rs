@@ -86,7 +86,9 @@ fn records(ids: &[&str]) -> Vec<Record> {
 }
 
 async fn write(client: Client, log: &Log, records: &[Record]) -> Result<(), Error> {
-    let sink = sink(Settings { commands: true }, &Context::new("f", client)).await.unwrap();
+    let programs = r#"{kind, id, command: "add"}"#.to_owned();
+    let context = Context { has_dead_letters: true, programs, ..Context::new("f", client) };
+    let sink = sink(Settings { commands: true }, &context).await.unwrap();
     let mut writer = sink.open("0").await.unwrap().writer;
     let written = writer.write(Batch { records, position: None, delivery: log });
     tokio::time::timeout(Duration::from_secs(60), written).await.expect("the write hangs")

@@ -10,7 +10,7 @@ use tokio::sync::{Mutex, RwLock};
 
 use super::cursor::{Cursor, known_name, name_of};
 use super::source::Files;
-use super::store::{self, KIND, Store};
+use super::store::{KIND, Store};
 use super::{Catalogue, blocking};
 use crate::driver::{Error, Page};
 
@@ -74,23 +74,15 @@ impl Position {
 impl Book {
     async fn load(files: &Files, file: &str) -> Result<Self, Error> {
         let mut store = Store::new(&files.client, &format!("{}{file}", files.ledger_prefix));
-        let ledger = store.load().await.map_err(classify)?.unwrap_or_default();
+        let ledger = store.load().await?.unwrap_or_default();
         Ok(Self { store, ledger, is_preview: files.is_preview })
     }
 
     async fn save(&mut self) -> Result<(), Error> {
         if !self.is_preview {
-            self.store.save(&self.ledger).await.map_err(classify)?;
+            self.store.save(&self.ledger).await?;
         }
         Ok(())
-    }
-}
-
-fn classify(error: store::Error) -> Error {
-    match error {
-        store::Error::Fenced => Error::Fenced,
-        store::Error::Foreign(_) => Error::Fatal(error.to_string()),
-        store::Error::NoKind | store::Error::Call { .. } => Error::Outage(error.to_string()),
     }
 }
 
@@ -199,10 +191,10 @@ async fn enter_in_catalogue(files: &Files, path: &Path, bytes: u64, name: &str, 
         return Ok(true);
     }
 
-    let catalogue = Catalogue::load(&files.client, &format!("{}/", files.flow), &first).await.map_err(classify)?;
+    let catalogue = Catalogue::load(&files.client, &format!("{}/", files.flow), &first).await?;
     let mut earlier = Vec::new();
     for other in catalogue.others(name).filter(|_| is_new && !files.may_repeat) {
-        let ledger: Option<Ledger> = Store::new(&files.client, other).load().await.map_err(classify)?;
+        let ledger: Option<Ledger> = Store::new(&files.client, other).load().await?;
         earlier.extend(ledger.filter(|ledger| ledger.claimed > 0).map(|ledger| (other.clone(), ledger)));
     }
     earlier.sort_by_key(|(_, ledger)| ledger.claimed);
@@ -221,7 +213,7 @@ async fn enter_in_catalogue(files: &Files, path: &Path, bytes: u64, name: &str, 
         )));
     }
 
-    catalogue.add(name).await.map_err(classify)?;
+    catalogue.add(name).await?;
     Ok(true)
 }
 

@@ -8,6 +8,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
+use crate::driver;
+
 pub(crate) const KIND: &str = "berth-import";
 const DEADLINE: Duration = Duration::from_secs(30);
 
@@ -39,6 +41,17 @@ pub(crate) enum Error {
 impl Error {
     pub(crate) fn is_forbidden(&self) -> bool {
         matches!(self, Self::Call { error, .. } if error.code() == Some(&Code::Forbidden))
+    }
+}
+
+/// A running flow waits for a missing role or kind, which can be added meanwhile.
+impl From<Error> for driver::Error {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Fenced => Self::Fenced,
+            Error::Foreign(_) => Self::Fatal(error.to_string()),
+            Error::NoKind | Error::Call { .. } => Self::Outage(error.to_string()),
+        }
     }
 }
 

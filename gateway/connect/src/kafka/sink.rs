@@ -106,12 +106,9 @@ impl TopicSink {
         cluster.call(what, &transactional, |producer| producer.init_transactions(TIMEOUT)).await?;
         // The trail comes before the position, so that it cannot be ahead because another process has gone on meanwhile.
         let mut trail = ledger.load(partition).await?.unwrap_or_default();
-        if trail.owner.is_empty() && ledger.is_durable() {
+        if trail.owner.is_empty() {
             trail.owner = format!("{:016x}", rand::random::<u64>());
             ledger.save(partition, trail.clone()).await?;
-        }
-        if !ledger.is_durable() {
-            trail.owner.clear();
         }
         let stored = positions.load(&[partition.to_owned()]).await?.pop().flatten();
         let objection = trail.judge(stored.as_ref());

@@ -73,7 +73,7 @@ enum Layout {
 /// Stored as `!` and JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Mark {
-    /// Empty if the flow may keep no witness in Berth.
+    /// Empty if a release before 0.8.0 ran the flow without the role for a witness.
     owner: String,
     pages: u64,
     /// The position after the last page that was counted.
@@ -195,7 +195,7 @@ impl Binding {
         judge(runtime, &witness, found.as_ref(), lacking).map_or(Ok(()), Objection::stop)?;
         let owner = owner(&mut witness).await?;
         let mut counter = None;
-        if !source.goes_back() || found.is_none_or(|mark| mark.owner.is_empty() && !owner.is_empty()) {
+        if !source.goes_back() || found.is_none_or(|mark| mark.owner.is_empty()) {
             let Opened { mut writer, position } = runtime.flow.sink.open(&name).await?;
             let found = Mark::parse(position);
             judge(runtime, &witness, found.as_ref(), lacking).map_or(Ok(()), Objection::stop)?;
@@ -252,7 +252,7 @@ async fn owner(witness: &mut Witness<SinkWitness>) -> Result<String, Error> {
         let known = SinkWitness { owner: random_name(), ..witness.known().clone() };
         witness.save(known).await?;
     }
-    Ok(if witness.is_durable() { witness.known().owner.clone() } else { String::new() })
+    Ok(witness.known().owner.clone())
 }
 
 fn judge(
@@ -263,9 +263,7 @@ fn judge(
 ) -> Option<Objection> {
     let known = witness.known();
     match mark {
-        Some(mark) if witness.is_durable() && !mark.owner.is_empty() && mark.owner != known.owner => {
-            Some(Objection::Foreign)
-        }
+        Some(mark) if !mark.owner.is_empty() && mark.owner != known.owner => Some(Objection::Foreign),
         // Such a sink fills itself again.
         _ if runtime.flow.sink.receipts() == Receipts::Needless => None,
         None => known.is_marked.then_some(Objection::Missing),
@@ -356,7 +354,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_partition_that_has_lost_its_position_stops() {
-        let (world, binding) = (World::default(), Binding::new(&crate::witness::forbidden_context()));
+        let (world, binding) = (World::default(), Binding::new(&crate::witness::context_with_ledgers()));
         let runtime = Runtime::unobserved(Flow { binding: Some(binding), ..world.flow(".") });
         let mut writer = position::open(&runtime, &world, "0").await.unwrap().writer;
         writer.write(Batch { records: &[], position: Some("5"), delivery: &runtime.handle(None) }).await.unwrap();

@@ -7,7 +7,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::driver::{Context, Error};
-use crate::files::store::{self, KIND, Store};
+use crate::files::store::Store;
 use crate::lineage::{Lineage, Seen};
 
 pub(crate) struct Guard {
@@ -76,29 +76,12 @@ impl Guard {
     /// replacement.
     async fn store(&self, lineage: String, is_replaced: impl Fn(&str) -> bool) -> Result<(String, bool), Error> {
         let mut store = self.entity();
-        let stored = async {
-            let former = match store.load().await? {
-                Some(Stored::First { lineage }) if !is_replaced(&lineage) => return Ok((lineage, false)),
-                former => former,
-            };
-            store.save(&Stored::First { lineage: lineage.clone() }).await?;
-            Ok((lineage.clone(), former.is_some()))
+        let former = match store.load().await? {
+            Some(Stored::First { lineage }) if !is_replaced(&lineage) => return Ok((lineage, false)),
+            former => former,
         };
-        match stored.await {
-            Ok(stored) => Ok(stored),
-            Err(error) if error.is_unavailable() => {
-                let flow = &self.flow;
-                tracing::warn!(
-                    flow,
-                    "after a restart, the flow cannot tell whether Berth has lost its commands; that needs the feed, and the \
-                     role write:{KIND}:{flow}/"
-                );
-                Ok((lineage, false))
-            }
-            Err(store::Error::Fenced) => Err(Error::Fenced),
-            Err(error @ store::Error::Foreign(_)) => Err(Error::Fatal(error.to_string())),
-            Err(error) => Err(Error::Outage(error.to_string())),
-        }
+        store.save(&Stored::First { lineage: lineage.clone() }).await?;
+        Ok((lineage, former.is_some()))
     }
 }
 

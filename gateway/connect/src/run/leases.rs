@@ -13,8 +13,8 @@ use crate::driver::{Invalid, Sharing, Source, Unfit};
 pub(super) const KIND: &str = "berth-consumer";
 /// Longer names of sources are hashed, because ids are limited.
 const NAME_BYTES_MAX: usize = 128;
-/// No group ever reaches this version, so a command that requires it changes nothing.
-const UNREACHED_VERSION: u64 = 1 << 52;
+/// No entity ever reaches this version, so a command that requires it changes nothing.
+pub(crate) const UNREACHED_VERSION: u64 = 1 << 52;
 const PROBE_DEADLINE: Duration = Duration::from_secs(5);
 
 pub(super) fn group_name(flow: &str, source: &dyn Source) -> String {

@@ -30,7 +30,7 @@ use std::collections::BTreeSet;
 
 pub(crate) use binding::Binding;
 pub(crate) use guard::Guard;
-pub(crate) use leases::{check as check_leases, obstacle as obstacle_to_leases};
+pub(crate) use leases::{UNREACHED_VERSION, check as check_leases, obstacle as obstacle_to_leases};
 pub(crate) use operator::{Repair, repair};
 pub(crate) use runtime::{Runtime, is_due, presentable};
 pub(crate) use status::Progress;
@@ -53,6 +53,8 @@ pub(crate) struct Flow {
     pub(crate) erasures: Option<Erasures>,
     /// Only for a flow that sends commands, or keeps its source's positions in Berth.
     pub(crate) guard: Option<Guard>,
+    /// True if the flow keeps entities below `berth-import/FLOW/`.
+    pub(crate) has_ledgers: bool,
     /// Only for a sink that is a database.
     pub(crate) binding: Option<Binding>,
 }

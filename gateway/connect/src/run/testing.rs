@@ -76,6 +76,7 @@ impl World {
             dead_letters: Some(Box::new(self.clone())),
             erasures: None,
             guard: None,
+            has_ledgers: false,
             binding: None,
         }
     }

@@ -24,7 +24,7 @@ struct Fixture {
 
 impl Fixture {
     fn new(schema: &str) -> Self {
-        let context = crate::witness::forbidden_context();
+        let context = crate::witness::context_with_ledgers();
         let fixture = Self { folder: tempfile::tempdir().unwrap(), context, rejected: Mutex::default() };
         fixture.connection().execute_batch(schema).unwrap();
         fixture
@@ -226,7 +226,7 @@ async fn a_table_that_is_created_again_takes_no_write() {
 }
 
 #[tokio::test]
-async fn a_running_outbox_notices_a_restore_without_a_role() {
+async fn a_running_outbox_notices_a_restore() {
     let fixture = Fixture::new(&format!("{OUTBOX}; insert into outbox (payload) values (1)"));
     let source = sqlite_source(fixture.settings(json!({ "outbox": "outbox" })), &fixture.context).await.unwrap();
     let mut reader = source.open("0", None).await.unwrap();

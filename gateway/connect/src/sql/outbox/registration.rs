@@ -32,8 +32,8 @@ const INSERT: &str =
 const LOOK_UP: &str = "select flow, sender, cast(last_number as text) from berth_outboxes where name = $1";
 const IS_TRUSTED: &str = "exists (select 1 from berth_outboxes as own where own.name = $1 \
                                      and own.last_number >= cast($5 as bigint)) \
-                                     and ($7 = '' or exists (select 1 from berth_outboxes as owned where owned.name = $6 \
-                                     and owned.sender = $7))";
+                                     and exists (select 1 from berth_outboxes as owned where owned.name = $6 \
+                                     and owned.sender = $7)";
 const FOREIGN: &str = "the outbox is read by a flow of this name in another Berth cluster, and each would take rows away from \
                        the other. If that cluster is gone, or either side was restored, `resume` takes the outbox over";
 
@@ -115,12 +115,11 @@ impl Registration {
             let known = OutboxWitness { owner: random_name(), ..witness.known().clone() };
             witness.save(known).await?;
         }
-        if witness.is_durable() {
-            let (row, owner) = (self.owner_row(), &witness.known().owner);
-            let rows = database.run(&[Step(INSERT, &[&row, &self.flow, owner]), Step(LOOK_UP, &[&row])]).await?;
-            if rows.concat().get(1) != Some(owner) {
-                return Err(gap(FOREIGN.to_owned()));
-            }
+        let row = self.owner_row();
+        let owner = &witness.known().owner;
+        let rows = database.run(&[Step(INSERT, &[&row, &self.flow, owner]), Step(LOOK_UP, &[&row])]).await?;
+        if rows.concat().get(1) != Some(owner) {
+            return Err(gap(FOREIGN.to_owned()));
         }
         Ok(sender)
     }
@@ -143,11 +142,10 @@ impl Registration {
         let (row, table) = self.identities(database.dialect());
         let adopt = format!("update berth_outboxes set sender = {table} where name = {row}");
         database.run(&[Step(&adopt, &[self.table.name()])]).await?;
-        if witness.is_durable() {
-            let (row, rename) = (self.owner_row(), "update berth_outboxes set sender = $3 where name = $1");
-            let values = [&*row, &self.flow, &known.owner];
-            database.run(&[Step(INSERT, &values), Step(rename, &values)]).await?;
-        }
+        let row = self.owner_row();
+        let rename = "update berth_outboxes set sender = $3 where name = $1";
+        let values = [&*row, &self.flow, &known.owner];
+        database.run(&[Step(INSERT, &values), Step(rename, &values)]).await?;
         Ok(cause)
     }
 
@@ -182,8 +180,7 @@ impl Registration {
     /// The last parameters of [`Self::is_trusted`].
     pub(super) async fn conditions(&self) -> [String; 3] {
         let witness = self.witness.lock().await;
-        let owner = if witness.is_durable() { witness.known().owner.clone() } else { String::new() };
-        [witness.known().number.to_string(), self.owner_row(), owner]
+        [witness.known().number.to_string(), self.owner_row(), witness.known().owner.clone()]
     }
 
     /// No table has this name.
