@@ -60,6 +60,7 @@ impl Definition {
             reads_states,
             mirror: Mirror::of(settings.mirror, reads_states, &settings.to).map_err(|invalid| below(&path, invalid))?,
             has_dead_letters: settings.dead_letters.is_some(),
+            receives_webhooks: settings.from.iter().any(|source| source.get("webhook").is_some()),
             programs: settings.steps.iter().filter_map(|step| step["jq"].as_str()).collect(),
             ..Context::new(name, client.clone())
         };

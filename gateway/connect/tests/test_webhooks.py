@@ -18,6 +18,7 @@ from datetime import UTC, datetime, timedelta
 from cluster import shared_berth
 from connector import Connector
 from receiver import Receiver, Reply, new_key, webhook
+from servers import shared_postgres
 from support import folder, full_only, is_listening, need, unique
 
 from chaos.servers import Certificates
@@ -305,6 +306,24 @@ class Incoming(Case):
             self.assertEqual((self.post("msg_1"), self.total()), (204, 5))
             self.assertEqual((self.post("msg_bad", '{"amount": "é"}'), self.total()), (204, 5))
             self.assertEqual([letter["position"] for letter in self.letters()], ["webhook msg_bad"])
+
+    def test_a_database_gets_simultaneous_repetitions_once(self):
+        database = shared_postgres().database("create table hooks (amount int check (amount <> 7))")
+        sink = '''postgres = "DATABASE", sql = "insert into hooks select cast($1->'body'->>'by' as int) from pg_sleep(0.02)"'''
+        key, ports = new_key(), []
+        with contextlib.ExitStack() as running, ThreadPoolExecutor(8) as pool:
+            for _ in range(2):
+                running.enter_context(self.listening(sink, key=key, DATABASE=database.url))
+                ports.append(self.port)
+
+            def post(amount, port):
+                body = json.dumps({"amount": amount})
+                return ask(port, "POST", "/", body.encode(), self.headers(f"msg_{amount}", body))[0]
+
+            sent = [pool.submit(post, amount, port) for amount in range(20) for port in ports * 2]
+            self.assertEqual({future.result() for future in sent}, {204})
+        self.assertEqual(database.rows("select amount from hooks order by 1"), [(amount,) for amount in range(20) if amount != 7])
+        self.assertEqual([letter["position"] for letter in self.letters()], ["webhook msg_7"])
 
     def test_senders_are_served_and_sent_away_after_sigterm(self):
         def post(connection, name):

@@ -96,6 +96,7 @@ pub struct Context {
     /// True if every source of the flow is the feed with `view = "states"`.
     pub reads_states: bool,
     pub has_dead_letters: bool,
+    pub receives_webhooks: bool,
     /// True in `berth-connect try`. No page is acknowledged, and a source should change nothing.
     pub is_preview: bool,
     pub incidents: Incidents,
@@ -136,6 +137,7 @@ impl Context {
             seams: Seams::system(),
             reads_states: false,
             has_dead_letters: false,
+            receives_webhooks: false,
             is_preview: false,
         }
     }

@@ -44,6 +44,10 @@ pub(super) struct Dialect {
     /// Selects each command that row-level security restricts on the table `$1`, whether it reaches `none` or `some` of the rows,
     /// and the role as SQL.
     pub restricted_commands: Option<&'static str>,
+    /// Selects the ids of the JSON array `$2` that `berth_webhooks` has for the flow `$1`.
+    pub find_webhooks: &'static str,
+    /// A fence that inserts those ids with the time `$3`. It counts no row if one of them is there, or is committed meanwhile.
+    pub claim_webhooks: &'static str,
     /// What to do about an outbox whose ids have no order.
     pub order_remedy: &'static str,
 }

@@ -3,6 +3,7 @@
 
 mod database;
 mod dead_letters;
+mod deliveries;
 mod outbox;
 #[cfg(feature = "postgres")]
 mod postgres;

@@ -3,6 +3,7 @@
 //! A partition has a row in `berth_positions`. Opening it stores a random holder there, which waits for any transaction of an earlier
 //! holder, and returns the position. A page's transaction begins by updating the row where it still has that holder and the previous
 //! position. So a former holder commits nothing, and neither does anyone after the database has lost commits in a failover.
+//! Incoming webhooks have no position, so their ids take its place (`deliveries.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +13,7 @@ use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::database::{Applied, Database, Failure, Input, Step, Work};
+use super::deliveries::Deliveries;
 use super::row_security::RowSecurity;
 use super::states::{self, Sample, States, Verdict};
 use super::table::{Layout, Table};
@@ -52,6 +54,7 @@ struct Shared {
     statements: Vec<String>,
     uses_id: bool,
     states: Option<States>,
+    deliveries: Option<Deliveries>,
     /// The tables whose rows the statements update or delete.
     changed_tables: Vec<RowSecurity>,
     incidents: Incidents,
@@ -108,6 +111,7 @@ pub(super) fn build(
         statements,
         uses_id,
         states,
+        deliveries: context.receives_webhooks.then(|| Deliveries::new(&context.flow)),
         changed_tables,
         incidents,
         targets,
@@ -250,6 +254,9 @@ impl Shared {
         for statement in &self.statements {
             self.database.check(statement).await?;
         }
+        if let Some(deliveries) = &self.deliveries {
+            deliveries.ensure(&*self.database).await?;
+        }
         self.check_row_security().await
     }
 
@@ -272,6 +279,46 @@ impl Shared {
             }
         }
         Ok(admitted)
+    }
+
+    /// Commits the records that the database accepts, and leaves those in `records`.
+    async fn commit(
+        &self,
+        records: &mut Vec<&Record>,
+        advance: Option<Step<'_>>,
+        batch: Batch<'_>,
+    ) -> Result<(), Error> {
+        let deliveries = self.deliveries.as_ref().filter(|_| advance.is_none());
+        // Each round removes at least one record. Dead letters are written between transactions, because they may need the same
+        // locks.
+        loop {
+            if let Some(deliveries) = deliveries {
+                deliveries.keep_new(&*self.database, records).await?;
+                if records.is_empty() {
+                    return Ok(());
+                }
+            }
+            let ids = deliveries.map(|deliveries| deliveries.parameters(records));
+            let ids = ids.as_ref().map(|values| values.each_ref().map(String::as_str));
+            let claim = ids.as_ref().map(|values| Step(self.database.dialect().claim_webhooks, values));
+
+            let inputs: Vec<Input<'_>> = records.iter().map(|record| self.input(record)).collect();
+            let work = Work { fence: advance.or(claim), statements: &self.statements, inputs: &inputs };
+            let refused = match self.database.apply(work).await? {
+                Applied::Committed => return Ok(()),
+                // Another process has just written one of these webhooks.
+                Applied::Fenced if claim.is_some() => continue,
+                Applied::Fenced => return Err(Error::Fenced),
+                Applied::Refused(refused) => refused,
+            };
+
+            for (index, cause) in &refused {
+                batch.delivery.reject(records[*index], cause).await?;
+            }
+            for (index, _) in refused.iter().rev() {
+                records.remove(*index);
+            }
+        }
     }
 
     fn input<'a>(&self, record: &'a Record) -> Input<'a> {
@@ -301,23 +348,7 @@ impl Writer for PartitionWriter {
             if let Some(sample) = &mut self.sample {
                 sample.prepare(&*sink.database, &records).await?;
             }
-            // Each round removes at least one record. Dead letters are written between transactions, because they may need the
-            // same locks.
-            loop {
-                let inputs: Vec<Input<'_>> = records.iter().map(|record| sink.input(record)).collect();
-                let refused =
-                    match sink.database.apply(Work { fence, statements: &sink.statements, inputs: &inputs }).await? {
-                        Applied::Committed => break,
-                        Applied::Fenced => return Err(Error::Fenced),
-                        Applied::Refused(refused) => refused,
-                    };
-                for (index, cause) in &refused {
-                    batch.delivery.reject(records[*index], cause).await?;
-                }
-                for (index, _) in refused.iter().rev() {
-                    records.remove(*index);
-                }
-            }
+            sink.commit(&mut records, fence, batch).await?;
             if let Some(position) = batch.position {
                 position.clone_into(&mut self.position);
                 self.checked_at = Instant::now();

@@ -37,6 +37,9 @@ const DIALECT: Dialect = Dialect {
     type_unless_number: "select type from pragma_table_info($2) where lower(name) = lower($3) \
                          and type <> '' and type not like '%int%' and type not like 'num%'",
     restricted_commands: None,
+    find_webhooks: "select id from berth_webhooks where flow = $1 and id in (select value from json_each($2))",
+    claim_webhooks: "insert into berth_webhooks (flow, id, received) select $1, value, cast($3 as bigint) from json_each($2) \
+                     where not exists (select 1 from berth_webhooks where flow = $1 and id in (select value from json_each($2)))",
     order_remedy: "set columns.order = \"rowid\"",
 };
 

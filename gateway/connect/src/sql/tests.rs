@@ -101,6 +101,25 @@ async fn a_refused_record_leaves_nothing_of_its_statements() {
 }
 
 #[tokio::test]
+async fn a_repeated_webhook_is_written_once() {
+    let mut fixture = Fixture::new(NUMBERS);
+    fixture.context.receives_webhooks = true;
+    let write = async |values: &[&str]| {
+        let sink = fixture.sink(json!("insert into numbers values ($1)")).await;
+        fixture.write(&mut *sink.open("0").await.unwrap().writer, values, None).await.unwrap();
+    };
+    write(&["1", "2", "1", "500"]).await;
+    write(&["2"]).await;
+    write(&["3", "1", "500"]).await;
+    assert_eq!([fixture.numbers("numbers"), fixture.rejected.lock().join(",")], ["1,2,3", "500,500"]);
+
+    let age = "update berth_webhooks set received = received - 31 * 86400 where rowid = 1";
+    fixture.connection().execute_batch(age).unwrap();
+    write(&["1", "2"]).await;
+    assert_eq!(fixture.numbers("numbers"), "1,2,3,1");
+}
+
+#[tokio::test]
 async fn a_deferred_foreign_key_names_its_record() {
     let fixture = Fixture::new(
         "create table seen (n integer primary key); insert into seen values (1), (2), (3); \

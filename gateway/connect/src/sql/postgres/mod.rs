@@ -62,6 +62,12 @@ const DIALECT: Dialect = Dialect {
          where case when named = 0 then true else pg_has_role(named, 'usage') end)) as policies \
          where row_security_active(cast(to_regclass($1) as oid)) and (permitting_all = 0 or restricting > 0)",
     ),
+    find_webhooks: "select id from berth_webhooks where flow = $1 \
+                    and id = any(array(select json_array_elements_text(cast($2 as json))))",
+    // The order keeps two pages with the same ids from waiting for each other.
+    claim_webhooks: "with added as (insert into berth_webhooks (flow, id, received) select $1, id, cast($3 as bigint) \
+                     from json_array_elements_text(cast($2 as json)) as page (id) order by id on conflict do nothing returning 1) \
+                     select 'all' from added having count(*) = json_array_length(cast($2 as json))",
     order_remedy: "add the column `berth_order bigint generated always as identity` and set columns.order = \"berth_order\"",
 };
 
