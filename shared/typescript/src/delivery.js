@@ -5,6 +5,7 @@ import { DONE, Queue, TIMER_MAX_MS, controllerUnder, onAbort, sleep, unlessAbort
 import { CLAIM, Claim } from "./claim.js";
 import { NotSentError, RefusedError, UnavailableError, UnknownOutcomeError, UserChangedError, boolean, positive } from "./errors.js";
 import { Thrown } from "./http.js";
+import { askBeforeLeaving } from "./lifecycle.js";
 import { OF_HOOK } from "./outbox.js";
 import { Failure, isForbiddenForGood } from "./retry.js";
 import { SAVED } from "./saved.js";
@@ -114,6 +115,7 @@ export class Delivery {
     let release;
     /** @type {Error | undefined} */
     let doubt;
+    const stopAsking = call.idempotencyKey === undefined ? undefined : askBeforeLeaving(() => !this.#saved?.survivesReload);
     try {
       signal.throwIfAborted();
       if (this.#isOfHook) outbox.notePage();
@@ -160,6 +162,7 @@ export class Delivery {
       throw concluded;
     } finally {
       release?.();
+      stopAsking?.();
       this.#turn?.leave(doubt);
       this.#scope.abort(DONE);
     }

@@ -30,6 +30,19 @@ export function observePage(observer) {
 }
 
 /**
+ * Has the browser ask its user before the page is left, if `isAtRisk` says so then. Returns the function that ends this. The listener
+ * is temporary, because Firefox keeps no page that has one for the Back button.
+ * @param {() => boolean} isAtRisk
+ * @returns {() => void}
+ */
+export function askBeforeLeaving(isAtRisk) {
+  if (!IN_BROWSER) return () => {};
+  const ask = (/** @type {Event} */ event) => void (isAtRisk() && event.preventDefault());
+  globalThis.addEventListener?.("beforeunload", ask);
+  return () => globalThis.removeEventListener?.("beforeunload", ask);
+}
+
+/**
  * Resolves once the page is shown again, or the signal is aborted.
  * @param {AbortSignal} signal
  * @returns {Promise<void>}

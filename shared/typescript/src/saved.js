@@ -121,6 +121,14 @@ export class SavedRuns {
     return this.#runs.has(run);
   }
 
+  /**
+   * True if the run has a record, and storage has never failed.
+   * @param {SavedRun} run
+   */
+  stores(run) {
+    return !this.#hasWarned && this.#runs.has(run) && this.owner !== undefined && run.claim.tenure === this.owner.tenure;
+  }
+
   /** Leaves the records to the user's next client. */
   close() {
     if (this.isClosed) return;
@@ -248,6 +256,10 @@ export class SavedRun {
     this.claim = claim;
     /** @type {Content} */
     this.content = { name: randomHex(), sequence: nextSequence(), body: "", madeAt: Date.now(), ...content };
+  }
+
+  get survivesReload() {
+    return this.#all.stores(this);
   }
 
   /** @param {Partial<Content>} [change] */

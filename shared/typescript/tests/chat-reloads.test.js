@@ -15,9 +15,9 @@ before(async () => {
 });
 after(() => Promise.all([site?.stop(), browser?.close(), club?.stop()]));
 
-async function opened(context) {
-  const world = await openProfile(context, { browser, site, club });
-  const tab = await world.openTab();
+async function opened(context, { storage, ...settings } = {}) {
+  const world = await openProfile(context, { browser, site, club }, storage);
+  const tab = await world.openTab(settings);
   await tab.shows("the list", ({ isLoading }) => !isLoading);
   await until("the socket", () => tab.page.evaluate("hasSocket()"));
 
@@ -64,6 +64,29 @@ test("messages and a correction survive reloads in their order", async (context)
   await tab.stores(1);
   assert.deepEqual([await texts(), (await posts())[1].place], [[..."1234"], 77]);
   await tab.shows("the refusal", ({ failed }) => String(failed.map(({ error }) => error)) === "RefusedError");
+});
+
+test("a page asks before it is left, unless its commands survive reloads", async (context) => {
+  const asks = (tab) => tab.page.evaluate('!dispatchEvent(new Event("beforeunload", { cancelable: true }))');
+  for (const [settings, isAtRisk] of [[{}, false], [{ outbox: undefined }, true], [{ storage: "forbidden" }, true]]) {
+    const { tab, network, goOffline, arrives } = await opened(context, settings);
+    await goOffline();
+    assert.equal(await asks(tab), false);
+
+    await tab.write("waiting");
+    await tab.shows("the command", ({ isPending }) => isPending);
+    assert.equal(await asks(tab), isAtRisk, JSON.stringify(settings));
+    if (!isAtRisk) {
+      await tab.stores(1);
+      await tab.load();
+      await tab.shows("the restored command", ({ isPending }) => isPending);
+      assert.equal(await asks(tab), false);
+    }
+
+    network.setOffline(false);
+    await arrives("waiting");
+    await until("the page to be free", async () => !(await asks(tab)));
+  }
 });
 
 test("a sent command is repeated after 11 hours, and stays listed after 13", async (context) => {
