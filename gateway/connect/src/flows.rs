@@ -19,6 +19,8 @@ use crate::run::{self, Binding, Flow, Guard, presentable};
 use crate::steps::Steps;
 
 const NAME_BYTES_MAX: usize = 48;
+/// The sinks whose effects cannot be taken back.
+const ACTING_SINKS: [&str; 2] = ["commands", "webhook"];
 /// A server that takes longer for its check does not delay the start.
 const CHECK_MAX: Duration = Duration::from_secs(5);
 
@@ -61,6 +63,10 @@ impl Definition {
             mirror: Mirror::of(settings.mirror, reads_states, &settings.to).map_err(|invalid| below(&path, invalid))?,
             has_dead_letters: settings.dead_letters.is_some(),
             receives_webhooks: settings.from.iter().any(|source| source.get("webhook").is_some()),
+            effects: has_any(&settings.to, &ACTING_SINKS).then(|| {
+                let described = serde_json::json!([settings.steps, settings.to]).to_string();
+                blake3::hash(described.as_bytes()).to_hex()[..16].to_owned()
+            }),
             programs: settings.steps.iter().filter_map(|step| step["jq"].as_str()).collect(),
             ..Context::new(name, client.clone())
         };
@@ -149,9 +155,9 @@ impl Definition {
         Ok(sources)
     }
 
-    /// True if a source would send its past to a sink whose effects cannot be taken back, although nobody has asked for that.
+    /// True if a source would send its past to an acting sink, although nobody has asked for that.
     fn lacks_start(&self, source: &Value) -> bool {
-        has_any(&self.settings.to, &["commands", "webhook"])
+        has_any(&self.settings.to, &ACTING_SINKS)
             && has_any(source, &["feed", "kafka", "nats"])
             && source.get("from").is_none()
     }

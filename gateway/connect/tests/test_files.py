@@ -5,6 +5,7 @@ import csv
 import gzip
 import json
 import os
+import re
 import sqlite3
 import unittest
 from pathlib import Path
@@ -156,10 +157,18 @@ class Files(unittest.TestCase):
         save(self.folder / "b.csv", f"{first}{self.name};3\n")
         save(self.folder / "c.csv", f"{first}{self.name};2\n{self.name};4\n".replace(";", ","))
         with self.flow(source, ADD, TO_COMMANDS) as connector:
-            until("the third file stops the flow", lambda: "c.csv repeats the records that this flow has read from a" in connector.log())
+            until("the third file stops the flow", lambda: re.search("c.csv repeats .* from a.csv", connector.log()))
             self.assertEqual((connector.stop(), self.added()), (0, [1, 2, 1, 3]))
         with self.flow(source.replace(" }", ", repeats = true }"), ADD, TO_COMMANDS):
             until("the third file is read", lambda: self.added() == [1, 2, 1, 3, 1, 2, 4])
+
+    def test_a_renamed_flow_does_not_send_its_files_again(self):
+        save(self.folder / "a.csv", f"id;by\n{self.name};1\n")
+        with self.flow(f'from = [{{ files = "{self.folder}" }}]', ADD, TO_COMMANDS) as connector:
+            until("the file is read", self.added)
+        with Connector(self.berth, connector.config.read_text().replace(f"flows.{self.name}", "flows.renamed")) as renamed:
+            until("the flow stops", lambda: f"a.csv repeats the records that the flow {self.name} has read" in renamed.log())
+        self.assertEqual(self.added(), [1])
 
     def test_wide_records_get_files_of_their_own(self):
         records = [{f"{letter}{number}": "=1" for number in range(9000)} for letter in "ab"]

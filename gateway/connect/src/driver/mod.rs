@@ -105,6 +105,8 @@ pub struct Context {
     pub(crate) programs: String,
     /// The fields that the steps and the sink read from a source's record. Only a source of files is told them.
     pub(crate) inputs: Inputs,
+    /// A digest of the steps and the sink, if that sends commands or webhooks. It stays when the flow is renamed.
+    pub(crate) effects: Option<String>,
     pub(crate) changes: Changes,
     /// How long a source that listens at a port keeps idle connections.
     pub(crate) idle_timeout: Duration,
@@ -127,6 +129,7 @@ impl Context {
             mirror: Mirror::No,
             programs: String::new(),
             inputs: Inputs::default(),
+            effects: None,
             changes: Changes::new(&client),
             idle_timeout: IDLE_TIMEOUT_DEFAULT.0,
             label: None,

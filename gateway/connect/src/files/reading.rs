@@ -2,6 +2,7 @@
 //! have been handed out, which is stored first. A file whose records have changed is therefore noticed, instead of being passed over
 //! as a repetition. So is a new file that repeats an earlier one.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -191,11 +192,22 @@ async fn enter_in_catalogue(files: &Files, path: &Path, bytes: u64, name: &str, 
         return Ok(true);
     }
 
-    let catalogue = Catalogue::load(&files.client, &format!("{}/", files.flow), &first).await?;
+    let mut catalogues = vec![Catalogue::load(&files.client, &format!("{}/", files.flow), &first).await?];
+    // A renamed flow finds its earlier files here, unless its role covers only its own entities.
+    if let Some(effects) = &files.effects {
+        match Catalogue::load(&files.client, &format!("effects.{effects}/"), &first).await {
+            Err(error) if error.is_forbidden() => {}
+            shared => catalogues.push(shared?),
+        }
+    }
+
     let mut earlier = Vec::new();
-    for other in catalogue.others(name).filter(|_| is_new && !files.may_repeat) {
-        let ledger: Option<Ledger> = Store::new(&files.client, other).load().await?;
-        earlier.extend(ledger.filter(|ledger| ledger.claimed > 0).map(|ledger| (other.clone(), ledger)));
+    if is_new && !files.may_repeat {
+        let others: BTreeSet<&String> = catalogues.iter().flat_map(|catalogue| catalogue.others(name)).collect();
+        for other in others {
+            let ledger: Option<Ledger> = Store::new(&files.client, other).load().await?;
+            earlier.extend(ledger.filter(|ledger| ledger.claimed > 0).map(|ledger| (other.clone(), ledger)));
+        }
     }
     earlier.sort_by_key(|(_, ledger)| ledger.claimed);
     let repeated = blocking(move || {
@@ -205,15 +217,21 @@ async fn enter_in_catalogue(files: &Files, path: &Path, bytes: u64, name: &str, 
         })
     });
     if let Some((other, _)) = repeated.await {
+        let flow = other.split('/').next().unwrap_or_default();
         let former = other.rsplit('/').next().unwrap_or_default();
         return Err(Error::Fatal(format!(
-            "{} repeats the records that this flow has read from {former}. Remove it, or give it its former name and folder. If \
-             they are to take effect again, delete the entity {KIND}/{other}, or allow that for all files with `repeats = true`",
+            "{} repeats the records that the flow {flow} has read from {former}. Remove the file, or undo the renaming. If they \
+             are to take effect again, delete the entity {KIND}/{other}, or allow that for all files with `repeats = true`",
             name_of(path)
         )));
     }
 
-    catalogue.add(name).await?;
+    for (place, catalogue) in catalogues.into_iter().enumerate() {
+        match catalogue.add(name).await {
+            Err(error) if place > 0 && error.is_forbidden() => {}
+            added => added?,
+        }
+    }
     Ok(true)
 }
 

@@ -56,6 +56,7 @@ pub(super) struct Files {
     pub(super) options: Arc<Options>,
     pub(super) client: Client,
     pub(super) flow: String,
+    pub(super) effects: Option<String>,
     /// Begins the names of the files' ledgers.
     pub(super) ledger_prefix: String,
     pub(super) is_preview: bool,
@@ -97,6 +98,7 @@ pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<
         options: Arc::new(Options { format, encoding, delimiter, header_line, columns, no_apostrophes, inputs }),
         client: context.client.clone(),
         flow: context.flow.clone(),
+        effects: context.effects.clone(),
         ledger_prefix: format!("{}/{}/", context.flow, &folder[..8]),
         is_preview: context.is_preview,
         may_repeat: repeats,
