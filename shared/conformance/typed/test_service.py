@@ -129,7 +129,7 @@ def test_midnights_bound_a_month_of_dates(berth: Fixture) -> None:
 
 
 def test_stubs_construct_results() -> None:
-    stub = Snapshot[int](kind="a", id="b", version=1, _state=7)
+    stub = Snapshot[int](kind="a", id="b", version=1, state=7)
     assert dataclasses.replace(stub, version=2) == Snapshot(kind="a", id="b", version=2, state=7)
 
 
