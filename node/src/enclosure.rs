@@ -21,6 +21,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::error::Error;
 use crate::fatal;
+use crate::threads::runtime_builder;
 
 /// Time limit for the disk operations and scripts that still run when a node has ended. They keep its folder locked.
 const ENDING_MAX: Duration = Duration::from_secs(30);
@@ -53,16 +54,16 @@ impl Enclosure {
                 let diversion: fatal::Diversion = Arc::new(move |cause| fail(&shared, cause));
                 builder.on_thread_start(move || fatal::divert(diversion.clone()));
             }
-            let runtime = builder.enable_all().build()?;
+            let runtime = builder.build()?;
             let target = Target::of(&runtime);
             shared.runtimes.lock().insert(0, (runtime, target));
             io::Result::Ok(Spawner::On(target))
         };
 
-        let requests = start(Builder::new_multi_thread().thread_name(name))?;
+        let requests = start(runtime_builder().thread_name(name))?;
         let mut enclosure = Self { shared: shared.clone(), requests, consensus: None };
         if consensus > 0 {
-            let own = start(Builder::new_multi_thread().worker_threads(consensus).thread_name(name))?;
+            let own = start(runtime_builder().worker_threads(consensus).thread_name(name))?;
             enclosure.consensus = Some(own);
         }
         Ok(enclosure)
