@@ -1,7 +1,6 @@
 // The module "berth/advice": warns in development about habits from other platforms, which would otherwise fail silently.
 
-import { copyOf } from "berth/drafts";
-import { native, parse, placeOf, stringify, warn } from "berth/shared";
+import { native, parse, placeOf, warn } from "berth/shared";
 
 /** @type {string | null} The stack of the last call of `reject` in the running decision. */
 let rejectedAt = null;
@@ -17,24 +16,11 @@ export function forgetRejection(instead) {
   return before;
 }
 
-/** Looks at a decision that has accepted. `state` is the copy that `decider` has had of `before`. */
-export function advise(name, decider, before, state, decision) {
-  if (rejectedAt !== null) {
-    const text = `decide.${name} has called reject, and has then accepted the command; return or throw the rejection`;
-    warn(parse(native.placeIn(rejectedAt)), text);
-  }
-  if (!decision.events?.length && decision.delete !== true && decision.erase !== true && isChanged(before, state)) {
-    const text = `decide.${name} has changed its state and returned no event, so the change is lost; return an event, and change the state in evolve`;
-    warn(placeOf(decider), text);
-  }
-}
-
-function isChanged(before, state) {
-  try {
-    return stringify(state) !== stringify(copyOf(before));
-  } catch {
-    return true;
-  }
+/** Looks at a decision that has accepted. */
+export function advise(name) {
+  if (rejectedAt === null) return;
+  const text = `decide.${name} has called reject, and has then accepted the command; return or throw the rejection`;
+  warn(parse(native.placeIn(rejectedAt)), text);
 }
 
 /** Below this time, which is in 1973, lie all usual durations, and all dates in seconds. */

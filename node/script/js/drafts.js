@@ -81,6 +81,33 @@ export function copyOf(state) {
   return typeof text === "string" ? parse(text) : draftOf(text, 0, text.bytes, text.isArray, "");
 }
 
+/** @type {(state: State, copy: unknown) => boolean} True if a function has changed its copy of `state`. */
+export function isChanged(state, copy) {
+  if (typeof state === "string" && writePlain(copy, 0, null) === state) return false;
+  return !isEqual(copy, copyOf(state));
+}
+
+/** @type {(value: any, original: any) => boolean} Of a draft, it visits only the members that may have changed. */
+function isEqual(value, original) {
+  if (typeof value !== "object" || typeof original !== "object" || value === null || original === null) {
+    return value === original;
+  }
+
+  const draft = drafts.get(value);
+  const other = drafts.get(original);
+  if (draft !== undefined && other !== undefined && !draft.isOpen) {
+    touch(draft);
+    touch(other);
+    if (draft.text === other.text && draft.start === other.start) {
+      return [...(draft.entries ?? [])].every(([key, entry]) => isEqual(entry.value, original[key]));
+    }
+  }
+
+  const names = keys(value).filter((name) => value[name] !== undefined);
+  if (isArray(value) !== isArray(original) || names.length !== keys(original).length) return false;
+  return names.every((name) => isEqual(value[name], original[name]));
+}
+
 /**
  * Writes `value`, which an event of this type has made from a copy of `state`. Returns its line of the output, the new state, and `value`.
  * @type {(state: State, value: unknown, type: string, culprit: Function) => [string, State, unknown]}

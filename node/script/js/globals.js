@@ -2,7 +2,7 @@
 // get the time 0 and a fixed sequence. Some also read them later without need, which `timeless` allows.
 
 import { withTextParsed } from "berth/parsing";
-import { isStrict, native, parse, stringify, warn } from "berth/shared";
+import { isStrict, native, parse, stringify } from "berth/shared";
 
 /** @type {number | null} The time of the decision that is running. */
 let decidedAt = null;
@@ -77,7 +77,7 @@ export function throwRefusal() {
 
 /**
  * Runs a function other than `decide` with a fixed clock and fixed random numbers, so that a replay or another node gets the same
- * result. If it reads one of them, it runs again with another, and must give the same text. Development also tries `time`, which
+ * result. If it reads one of them, it runs again with another, and must give the same text. It must also do so at `time`, which
  * is that of its command, or the present. `work` gets `input`, which saves a frequent caller from making a closure.
  * @type {<Result>(time: number | null, work: Work<Result>, input?: unknown, textOf?: TextOf<Result>) => Result}
  */
@@ -132,7 +132,9 @@ function repeat(time, work, input, textOf, result) {
   const textAt = (/** @type {number} */ other, mirrors = false) => textOf(runAt(other, mirrors, work, input));
   refuseUnless(reading, () => textAt(LATE) === text);
   refuseUnless(drawing, () => textAt(EARLY, true) === text);
-  if (native.isDevelopment && time !== null) refuseUnless(reading, () => holdsAt(time, text, textAt));
+  // Deployments of release 0.7.0 are tried at that time only in development.
+  const triesTime = time !== null && (native.isGuarded || native.isDevelopment);
+  if (triesTime) refuseUnless(reading, () => holdsAt(time, text, textAt));
 }
 
 /** @type {<Result>(time: number, mirrors: boolean, work: Work<Result>, input: unknown) => Result} */
@@ -154,20 +156,15 @@ function refuseUnless(use, isSame) {
 }
 
 /**
- * Exposes a test such as "is it today?", which is false at both fixed times. A result that follows the season only gets a warning,
- * because packages choose by the season for the hour that occurs twice, and either choice is valid.
+ * Exposes a test such as "is it today?", which is false at both fixed times. A package's result may follow the season, because
+ * packages choose by the season for the hour that occurs twice, and either choice is valid.
  * @type {(time: number, text: unknown, textAt: (time: number) => unknown) => boolean}
  */
 function holdsAt(time, text, textAt) {
   const present = textAt(time);
   if (present === text) return true;
-  if (present !== textAt(MIDYEAR)) return false;
-
-  warn(
-    parse(native.placeIn(reading?.stack ?? "")),
-    "the result would differ at the present time, but outside decide the clock shows 1 January 2025; compute it in decide",
-  );
-  return true;
+  if (native.isGuarded && ownCaller(/** @type {Error} */ (reading)) !== null) return false;
+  return present === textAt(MIDYEAR);
 }
 
 /** @type {(what: string) => string} */
@@ -198,8 +195,8 @@ function now(what) {
   }
   checkAllowed(what);
   if (decidedAt !== null) return decidedAt;
-  const place = native.isDevelopment ? ownCaller(new Error(what)) : null;
-  if (place !== null) warn(place, `${what} gives 1970 while modules load; read the clock in decide`);
+  const error = new Error(`${what} has no time while modules load; read the clock in decide`);
+  if (native.isGuarded && ownCaller(error) !== null) throw error;
   return 0;
 }
 

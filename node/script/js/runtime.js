@@ -7,7 +7,7 @@ import { advise, adviseTime, forgetRejection } from "berth/advice";
 import "berth/console";
 import { separateDefaults } from "berth/defaults";
 import { describe, kinds } from "berth/definition";
-import { copyOf, stateOf, writeState } from "berth/drafts";
+import { copyOf, isChanged, stateOf, writeState } from "berth/drafts";
 import { beginAsking, endAsking, query, read, run, tryRun } from "berth/family";
 import {
   endLoading,
@@ -221,10 +221,16 @@ function writeOutput(kind, state, input, decider, copy, decision, hasNewerFields
   if (decision instanceof Rejection) return wellFormed(stringify(decision));
   if (decision instanceof Promise) throw new Mistake("decide must not return a promise", decider);
   checkMembers(decision, DECISION, "a decision", decider);
-  if (isDevelopment) advise(input[1], decider, state, copy, decision);
+  if (isDevelopment) advise(input[1]);
 
   const { events = [], reply, messages, calls } = decision;
   if (!isArray(events)) throw new Mistake("the events of a decision must be an array", decider);
+  const keepsState = events.length === 0 && decision.delete !== true && decision.erase !== true;
+  // Deployments of release 0.7.0 may do that, except in development.
+  if (keepsState && (native.isGuarded || isDevelopment) && isChanged(state, copy)) {
+    const remedy = "return an event and change the state in evolve, or work on a copy, as with toSorted or structuredClone";
+    throw new Mistake(`decide.${input[1]} has changed its state and returned no event; ${remedy}`, decider);
+  }
   const head = { types: /** @type {string[]} */ ([]), reply, messages, calls, delete: decision.delete };
   if (decision.erase !== undefined) Object.assign(head, { erase: decision.erase });
   const before = state;

@@ -13,6 +13,7 @@ mod mistakes;
 mod ordinary;
 mod queries;
 mod releases;
+mod safe_defaults;
 mod schedules;
 mod schemas;
 mod signals;

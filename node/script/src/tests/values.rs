@@ -248,13 +248,10 @@ fn habits_of_other_platforms_get_one_warning_in_development() {
         }
         std::mem::take(&mut *lines.0.lock())
     };
-    let (changes, ignores) =
-        ("(state) => { state.n--; return {}; }", "() => { const check = () => reject('no'); check(); return {}; }");
-    for (decide, text) in [(changes, "has changed its state and returned no event"), (ignores, "has called reject")] {
-        let given = warnings(true, decide);
-        assert!(given.len() == 1 && given[0].starts_with("a.ts:5:") && given[0].contains(text), "{given:?}");
-        assert_eq!(warnings(false, decide).len(), 0);
-    }
+    let ignores = "() => { const check = () => reject('no'); check(); return {}; }";
+    let given = warnings(true, ignores);
+    assert!(given.len() == 1 && given[0].starts_with("a.ts:5:") && given[0].contains("has called reject"), "{given:?}");
+    assert_eq!(warnings(false, ignores).len(), 0);
     for correct in ["(state) => set(--state.n)", "() => reject('no')", "({ n }) => ({ reply: n })"] {
         assert!(warnings(true, correct).is_empty(), "{correct}");
     }
