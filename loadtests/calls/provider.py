@@ -85,7 +85,8 @@ class Provider:
                 connection.shutdown(socket.SHUT_RDWR)
 
     def as_endpoints(self, *names: str, **settings: str | int) -> dict[str, str]:
-        """The node settings for endpoints with these names, each at the path of its name."""
+        """The node settings for endpoints with these names, each at the path of its name. They recognize keys."""
+        settings = {"key_header": "idempotency-key"} | settings
         keys = "".join(f", {key} = {json.dumps(value)}" for key, value in settings.items())
         tables = (f'{name} = {{url = "http://{HOST}:{self.port}/{name}"{keys}}}' for name in names)
         return {"BERTH_ENDPOINTS": f"{{{', '.join(tables)}}}"}

@@ -28,6 +28,7 @@ def start_loans(start_cluster: Start, receiver: Receiver, programs: str) -> Star
     def start(settings: dict[str, str]) -> Cluster:
         node = {"BERTH_SCRIPTS__ENABLED": "true", "BERTH_SCRIPTS__TIME_MAX": "5s", "BERTH_SCRIPTS__LINES_MAX": "50"}
         node |= {"BERTH_ENDPOINTS__BANK__URL": receiver.url, "BERTH_TELEMETRY__FORMAT": "json"}
+        node["BERTH_ENDPOINTS__BANK__KEY_HEADER"] = "idempotency-key"
         node["BERTH_TELEMETRY__FILTER"] = "info,openraft=error,berth::decisions=debug"
         cluster = start_cluster(nodes=1, shards=1, node_settings=node | settings, gateway_settings=settings)
         berth(programs, cluster, "deploy", str(Path(__file__).with_name("loans")))

@@ -181,6 +181,7 @@ test("a declined payment appears with its status and attempts", async (context) 
   await once(provider.listen(0, "127.0.0.1"), "listening");
   context.after(() => provider.close());
   const config = `node.scripts.time_max = "5s"
+    node.endpoints.payments.key_header = "idempotency-key"
     node.endpoints.payments.url = "http://127.0.0.1:${provider.address().port}/zanzibar"`;
   const { url, admin, stop } = await startBerth({ nodes: 1, shards: 1, args: ["--scripts"], config });
   context.after(stop);

@@ -52,6 +52,7 @@ pub fn endpoint() -> EndpointConfig {
         timeout: HumanDuration(Duration::from_millis(TIMEOUT_MILLIS)),
         concurrency: 8,
         rate: Some(100.0),
+        key_header: Some("idempotency-key".to_owned()),
         ..EndpointConfig::default()
     }
 }

@@ -25,6 +25,9 @@ pub use check::{check_header_name, check_target, refuse_invalid};
 pub use ending::{Content, Ending, Received, decode_result};
 pub(crate) use members::Members;
 
+/// The header of the idempotency key, unless the endpoint names another.
+#[doc(hidden)]
+pub const KEY_HEADER: &str = "idempotency-key";
 /// Time for which a call is repeated, unless it says otherwise.
 const WITHIN_DEFAULT: Duration = Duration::from_secs(10 * 60);
 /// Limit on that time. Providers may forget an idempotency key after a day.
@@ -87,6 +90,8 @@ pub struct Call {
     pub answer: Option<(String, Value)>,
     #[doc(hidden)]
     pub is_at_most_once: bool,
+    /// True in code that was deployed before release 0.8.0, for which the default key is enough to repeat a call.
+    pub(crate) trusts_default_key: bool,
     /// In lower case.
     #[doc(hidden)]
     pub response_headers: Vec<String>,
@@ -195,8 +200,8 @@ impl Call {
         Self { body: body.into(), ..self }.header("content-type", content_type)
     }
 
-    /// Never repeats the call after an attempt that may have arrived; it ends as [`Unknown`](CallResult::Unknown) instead. Use it
-    /// for endpoints that ignore idempotency keys, as most for mail and SMS do.
+    /// Never repeats the call after an attempt that may have arrived; it ends as [`Unknown`](CallResult::Unknown) instead. That is
+    /// the default for a POST or PATCH without a [key](Self::key), unless its endpoint has a `key_header`.
     pub fn at_most_once(self) -> Self {
         Self { is_at_most_once: true, ..self }
     }
@@ -230,6 +235,8 @@ impl Call {
 
     /// Sets the idempotency key: 1 to 255 printable ASCII characters. The default is a hash of the entity, its version and the
     /// request. For payments, derive a key from the order, because a restore can shift versions.
+    ///
+    /// A key says that the service recognizes repetitions, so the call is repeated even if an attempt may have arrived.
     pub fn key(self, key: impl Into<String>) -> Self {
         Self { key: Some(key.into()), ..self }
     }
@@ -281,6 +288,14 @@ impl Call {
         }
     }
 
+    /// True if a repetition could have a second effect, for all that the call itself says.
+    #[doc(hidden)]
+    pub fn is_unkeyed(&self) -> bool {
+        let is_key = |(name, value): &(String, String)| name == KEY_HEADER && !value.trim_ascii().is_empty();
+        let has_key = self.key.is_some() || self.headers.iter().any(is_key) || self.trusts_default_key;
+        matches!(&*self.method, "POST" | "PATCH") && !has_key
+    }
+
     /// Describes the whole call, for the failures of tests.
     pub(crate) fn show(&self) -> String {
         let mut parts = vec![format!("{} {}:{}", self.method, self.endpoint, self.target())];
@@ -311,6 +326,7 @@ impl Call {
             deadline: Deadline::Within(WITHIN_DEFAULT),
             answer: None,
             is_at_most_once: false,
+            trusts_default_key: false,
             response_headers: Vec::new(),
             has_empty_segment: false,
             fields_json: Written::default(),

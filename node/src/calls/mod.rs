@@ -46,6 +46,7 @@ pub(crate) async fn endpoints(
             concurrency: config.concurrency,
             rate: config.rate,
             retry_on: config.retry_on.clone(),
+            recognizes_keys: config.key_header.is_some(),
         };
         configured.push((name.clone(), settings));
     }

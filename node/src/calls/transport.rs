@@ -67,7 +67,7 @@ impl HttpTransport {
             signer,
             url: config.url.parse().map_err(|_| "url is not a URL")?,
             headers,
-            key_header: config.key_header.parse().map_err(|_| "key_header is not the name of a header")?,
+            key_header: config.key_header_or_default().parse().map_err(|_| "key_header is not the name of a header")?,
             seams: seams.clone(),
         })
     }

@@ -10,7 +10,7 @@ use berth_shared::process::config::{self, HumanDuration, Validate, allow, nested
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{AwsConfig, OauthConfig};
-use crate::entity::call::{check_header_name, check_target};
+use crate::entity::call::{KEY_HEADER, check_header_name, check_target};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -27,8 +27,8 @@ pub struct EndpointConfig {
     pub rate: Option<f64>,
     /// The statuses that are retried, in place of redirects, 401, 408, 409, 429 and 5xx.
     pub retry_on: Option<Vec<u16>>,
-    /// The header that carries the idempotency key.
-    pub key_header: String,
+    /// The header by which the service recognizes a repeated request. With it, calls that have only the default key are repeated too.
+    pub key_header: Option<String>,
     /// File with the authorities that are trusted for this endpoint, in place of the system's.
     pub ca_file: Option<PathBuf>,
     /// At most one of these is set.
@@ -62,11 +62,17 @@ impl Default for EndpointConfig {
             concurrency: 64,
             rate: None,
             retry_on: None,
-            key_header: "idempotency-key".to_owned(),
+            key_header: None,
             ca_file: None,
             oauth: None,
             aws: None,
         }
+    }
+}
+
+impl EndpointConfig {
+    pub(crate) fn key_header_or_default(&self) -> &str {
+        self.key_header.as_deref().unwrap_or(KEY_HEADER)
     }
 }
 
@@ -94,7 +100,7 @@ impl Validate for EndpointConfig {
         within("concurrency", self.concurrency, 1..=100_000)?;
         self.rate.map_or(Ok(()), |rate| within("rate", rate, 0.01..=1_000_000.0))?;
         self.retry_on.iter().flatten().try_for_each(|status| within("retry_on", *status, 300..=599))?;
-        let key_header = self.key_header.to_ascii_lowercase();
+        let key_header = self.key_header_or_default().to_ascii_lowercase();
         let names = "names of headers, except those that choose the server or delimit the request";
         allow(check_header_name(&key_header).is_ok(), "key_header", format!("{key_header:?}"), names)?;
         for (name, HeaderConfig { file, env, value, .. }) in &self.headers {

@@ -285,6 +285,7 @@ impl Called {
         }
         call = self.response_headers.iter().fold(call, |call, name| call.response_header(name));
         (call.key, call.is_at_most_once) = (self.key, self.at_most_once);
+        call.trusts_default_key = !super::is_guarded(&code.modules);
         let Some(command) = self.answer else { return Ok(call) };
         with_answer(call, command, &self.fields.unwrap_or_else(empty_body), code)
     }

@@ -89,8 +89,14 @@ async fn stage() -> (Stage, impl Fn() -> usize) {
 /// Begins to send and answer the calls of the endpoint `pay`. Returns a function that counts the requests.
 pub(crate) fn start_provider(stage: &Stage) -> impl Fn() -> usize + use<> {
     let provider = Arc::new(Provider::default());
-    let settings =
-        Settings { transport: provider.clone(), origin: String::new(), concurrency: 64, rate: None, retry_on: None };
+    let settings = Settings {
+        transport: provider.clone(),
+        origin: String::new(),
+        concurrency: 64,
+        rate: None,
+        retry_on: None,
+        recognizes_keys: true,
+    };
     let endpoints = Arc::new(Endpoints::new([("pay".to_owned(), settings)], &Metrics::new(&[]).unwrap(), &stage.seams));
     let relay = CallRelay { shard: stage.shard.clone(), internal: stage.internal(), endpoints };
     stage.seams.spawner.spawn(relay.run(stage.group.clone()));

@@ -77,6 +77,19 @@ async fn at_most_once_repeats_only_refusals() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_doubtful_post_without_a_key_is_not_repeated() {
+    let shop = Shop::start(1, |config| pay(config).key_header = None).await;
+    let cases = [("/turns/504/200", "unknown", 1), ("/turns/hang/200", "unknown", 1), ("/turns/429/401/202", "202", 3)];
+    for (id, (path, result, requests)) in ids(cases.len()).zip(cases) {
+        let before = shop.provider.counts().0;
+        shop.call(&id, json!({ "path": path })).await;
+        shop.pass(200).await;
+        assert_eq!(shop.results(&id).await, [result], "{path}");
+        assert_eq!(shop.provider.counts().0 - before, requests, "{path}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn retry_on_hides_no_effect() {
     let cases = [("/turns/504", unknown(504), 1), ("/turns/408", unknown(408), 1), ("/turns/409", response(409), 1)];
     check_retrying(Some(vec![429, 503]), false, &cases).await;
@@ -97,7 +110,7 @@ async fn a_cut_gzip_body_is_broken_off() {
 
 #[tokio::test(start_paused = true)]
 async fn a_kinds_own_key_header_is_sent() {
-    let shop = Shop::start(1, |config| pay(config).key_header = "X-Order".to_owned()).await;
+    let shop = Shop::start(1, |config| pay(config).key_header = Some("X-Order".to_owned())).await;
     shop.call("refund-1", json!({ "path": "/turns/503/200" })).await;
     shop.pass(5).await;
     assert_eq!(shop.provider.seen().iter().map(|seen| seen.header("x-order")).collect::<Vec<_>>(), ["refund-1"; 2]);

@@ -142,9 +142,9 @@ impl Shop {
         let endpoints = |config: &mut Config| {
             for (name, url) in [("pay", "http://provider/v1"), ("dead", "http://nobody/v1")] {
                 let timeout = HumanDuration(Duration::from_secs(90));
-                config
-                    .endpoints
-                    .insert(name.to_owned(), EndpointConfig { url: url.to_owned(), timeout, ..Default::default() });
+                let key_header = Some("idempotency-key".to_owned());
+                let endpoint = EndpointConfig { url: url.to_owned(), timeout, key_header, ..Default::default() };
+                config.endpoints.insert(name.to_owned(), endpoint);
             }
         };
         let builder = TestCluster::nodes(nodes).seed(seed).kinds(Registry::new().add(order).unwrap());

@@ -116,7 +116,7 @@ impl<'a> Attempting<'a> {
             self.settle(&envelope, None).await;
             return None;
         };
-        let (ending, asked) = if self.progress.forbids(&request) {
+        let (ending, asked) = if self.progress.forbids(&request, settings) {
             (Some(self.progress.give_up()), None)
         } else if let Err(cause) = settings.transport.prepare().await {
             endpoint.note_attempt(&envelope, Duration::ZERO, Some(&cause), None);
@@ -125,7 +125,7 @@ impl<'a> Attempting<'a> {
         } else if self.begin().await {
             let sent = self.send(endpoint, settings, &envelope, &request).await;
             let asked = sent.as_ref().ok().and_then(|response| response.retry_after);
-            (self.progress.judge(&request, sent, settings.retry_on.as_deref()), asked)
+            (self.progress.judge(&request, sent, settings), asked)
         } else {
             return Some(PAUSE);
         };

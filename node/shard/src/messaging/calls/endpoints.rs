@@ -46,6 +46,8 @@ pub struct Settings {
     pub rate: Option<f64>,
     /// The statuses that are retried, in place of the usual ones.
     pub retry_on: Option<Vec<u16>>,
+    /// True if the operator has said that the service recognizes a repeated request by its key.
+    pub recognizes_keys: bool,
 }
 
 #[derive(Debug)]
@@ -292,7 +294,7 @@ impl Endpoint {
                 cause,
                 id = call.id(),
                 trace_id = call.trace().map(|trace| trace.parent.trace_id_text()),
-                "an attempt of a call has failed, and is repeated until its deadline"
+                "an attempt of a call has failed"
             );
         }
     }

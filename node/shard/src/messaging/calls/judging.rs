@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use berth_node_entity::call::{Ending, Received};
 
-use super::{Failure, Refusal, Response};
+use super::{Failure, Refusal, Response, Settings};
 use crate::state::agenda::Request;
 
 /// Limit on the part of a retried response that a waiting call keeps in memory.
@@ -60,7 +60,7 @@ impl Progress {
         &mut self,
         request: &Request,
         sent: Result<Response, Failure>,
-        retry_on: Option<&[u16]>,
+        settings: &Settings,
     ) -> Option<Ending> {
         let response = match sent {
             Ok(response) => response,
@@ -69,17 +69,17 @@ impl Progress {
                 if let Some(head) = failure.head {
                     self.last = Some(head.shortened(KEPT_BYTES_MAX));
                 }
-                return self.forbids(request).then(|| self.give_up());
+                return self.forbids(request, settings).then(|| self.give_up());
             }
         };
         let status = response.received.status;
-        if response.is_retried(retry_on) {
+        if response.is_retried(settings.retry_on.as_deref()) {
             // Such a refusal says nothing about the call's effect, so it is no part of the result.
             if response.is_limited() || status == 401 {
                 return None;
             }
             self.is_unsent = false;
-            if self.forbids(request) {
+            if self.forbids(request, settings) {
                 return Some(Ending::unknown(Some(response.received)));
             }
             self.last = Some(response.received.shortened(KEPT_BYTES_MAX));
@@ -95,9 +95,10 @@ impl Progress {
         })
     }
 
-    /// True if the call is at most once, and may have arrived.
-    pub(super) fn forbids(&self, request: &Request) -> bool {
-        request.at_most_once && !self.is_unsent
+    /// True if the call may have arrived, and nobody has said that it can safely arrive again.
+    pub(super) fn forbids(&self, request: &Request, settings: &Settings) -> bool {
+        let is_at_most_once = request.at_most_once || (request.unkeyed && !settings.recognizes_keys);
+        is_at_most_once && !self.is_unsent
     }
 
     /// The end of a call that makes no further attempt.

@@ -49,6 +49,9 @@ pub struct Request {
     /// Calls of release 0.2.0 lack this, so they keep the key of their earlier attempts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub key_yields: bool,
+    /// True if the call is at most once unless its endpoint recognizes keys. Calls of release 0.7.0 lack this, and its nodes ignore it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unkeyed: bool,
 }
 
 /// The parts of a call's key.
@@ -92,6 +95,7 @@ impl Sending<'_> {
             at_most_once: call.is_at_most_once,
             response_headers: call.response_headers.clone(),
             key_yields: call.key.is_none() && call.headers.iter().any(|(name, _)| name != "content-type"),
+            unkeyed: call.is_unkeyed() && !call.is_at_most_once,
         };
         let envelope = self.to_itself(command, to_raw_value(&request).ok()?, place);
         let deadline = call.deadline(Timestamp::from_micros(present_micros)).as_micros();
@@ -247,7 +251,9 @@ mod tests {
     #[test]
     fn stored_calls_stay_readable() {
         let written = row_of(charge(5), 3, 9);
-        assert_eq!((&written.key[..], std::str::from_utf8(&written.row.unwrap()).unwrap()), (KEY, ROW));
+        let unkeyed = ROW.replace(r#"{"cents":5}}"#, r#"{"cents":5},"unkeyed":true}"#);
+        assert_eq!((&written.key[..], std::str::from_utf8(&written.row.unwrap()).unwrap()), (KEY, &*unkeyed));
+        assert!(!Request::read(ROW.as_bytes()).unwrap().1.unwrap().unkeyed);
         let call = CallKey { endpoint: "payments", deadline_micros: 16, made_micros: 9, is_purge: false };
         assert_eq!(CallKey::read(KEY), Some(call));
         let purge = [&KEY[..KEY.len() - 4], b"\xc0\0\0\x02"].concat();
@@ -274,9 +280,22 @@ mod tests {
         assert_eq!((CallKey::read(&key), Removal::read(&key), entity_of(&key)), (None, None, entity_of(KEY)));
         let newer = ROW.replace(r#"{"cents":5}}"#, r#"{"cents":5},"atMostOnce":true,"responseHeaders":["etag"]}"#);
         assert_eq!(row_of(charge(5).at_most_once().response_header("ETag"), 3, 9).row.unwrap(), newer);
-        let end = br#""fields":{"cents":5},"keyYields":true}"#;
+        let end = br#""fields":{"cents":5},"keyYields":true"#;
         let yields = |call| row_of(call, 3, 9).row.unwrap().windows(end.len()).any(|part| part == end);
         assert!(yields(charge(5).header("a", "b")) && !yields(charge(5).header("a", "b").key("c")));
+    }
+
+    #[test]
+    fn only_posts_and_patches_need_a_key() {
+        let is_unkeyed = |call| Request::read(&row_of(call, 3, 9).row.unwrap()).unwrap().1.unwrap().unkeyed;
+        let body = || json!({});
+        for call in [charge(5), Call::patch("a", "", body()), charge(5).header("Idempotency-Key", " ")] {
+            assert!(is_unkeyed(call));
+        }
+        let keyed = [charge(5).key("k"), charge(5).header("Idempotency-Key", "k")];
+        for call in keyed.into_iter().chain([Call::get("a", ""), Call::put("a", "", body()), Call::delete("a", "")]) {
+            assert!(!is_unkeyed(call));
+        }
     }
 
     #[test]
