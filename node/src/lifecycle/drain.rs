@@ -132,7 +132,15 @@ pub(crate) fn obstacle(standing: &Standing) -> Option<String> {
         _ => format!("Bring back what has failed, or start {new_nodes}"),
     };
 
-    if *standing.votes.lock() == Votes::KeptAfterFailure && standing.links.hosted().next().is_some() {
+    let votes = Some(*standing.votes.lock()).filter(|_| standing.links.hosted().next().is_some());
+    if votes == Some(Votes::KeptBesideFullNode) {
+        // Beside a failed node and a full one, no new node can be added.
+        let remedy = if failed == 0 { "start another node" } else { "bring back what has failed" };
+        return Some(format!(
+            "node {node} cannot finish its drain: a node that stays has no room for writes. Enlarge its disk, or {remedy}"
+        ));
+    }
+    if votes == Some(Votes::KeptAfterFailure) {
         return Some(format!(
             "node {node} cannot finish its drain: another node has failed meanwhile, so none is left to take its replicas. \
              {remedy}. Or, to go on with fewer nodes, end this one with SIGINT, start it, and drain it again"
@@ -142,8 +150,9 @@ pub(crate) fn obstacle(standing: &Standing) -> Option<String> {
     (staying < needed && left(standing) > 0).then(|| {
         format!(
             "node {node} cannot finish its drain: the cluster keeps {needed} nodes, a majority of its {copies} copies \
-             (cluster.replicas), and only {staying} would remain. {remedy}. Or, to go on with fewer, stop all writes, end \
-             this node with a second SIGTERM, and run `berth recover` on a node that remains"
+             (cluster.replicas), and only {staying} would remain. {remedy}. To restart this node, end it with a \
+             second SIGTERM, which keeps its data. To go on with fewer nodes, stop all writes before that, and then run \
+             `berth recover` on a node that remains and has caught up"
         )
     })
 }

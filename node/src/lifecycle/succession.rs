@@ -1,7 +1,8 @@
 //! Decides when a node that an operator removes gives up its votes, although no other node takes them. Pure.
 //!
 //! That is right only if the operator has meant the cluster to have fewer nodes than replicas. If enough others were there at any
-//! time of the drain, and one has since failed, the node keeps its votes until that one is back or replaced.
+//! time of the drain, and one has since failed, the node keeps its votes until that one is back or replaced. It also
+//! keeps them while another node is too full to store writes, because the remaining voters could then commit nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,6 +21,8 @@ pub(crate) enum Votes {
     Kept,
     /// A node that could have taken them has failed.
     KeptAfterFailure,
+    /// A node that stays has no room for writes.
+    KeptBesideFullNode,
     GivenUp,
 }
 
@@ -47,11 +50,14 @@ impl Succession {
         let leaves = |node| members.get(node).is_some_and(|member| member.facts.state == NodeState::Leaving);
         self.others.retain(|_, node| *node != self.node && !leaves(*node));
 
+        let is_full = |node| members.get(node).and_then(|it| it.facts.full.as_ref()).is_some_and(|full| full.is_paused);
         let replicas = usize::from(plan.replicas);
         if self.others.values().collect::<BTreeSet<_>>().len() >= replicas {
             self.enough_at = now;
             let is_short = plan.members().len() < replicas && !has_newcomer(plan, members);
             if is_short { Votes::KeptAfterFailure } else { Votes::Kept }
+        } else if self.others.values().any(|node| is_full(*node)) {
+            Votes::KeptBesideFullNode
         } else if now.since(self.enough_at) >= self.wait {
             Votes::GivenUp
         } else {

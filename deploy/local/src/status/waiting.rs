@@ -149,6 +149,9 @@ fn of_member(seen: &Seen, counts: &Counts, member: &MemberView) -> Option<String
         let then = match held {
             0 => "it holds nothing".to_owned(),
             _ if needs_it(seen, node) => "shards without a quorum need it".to_owned(),
+            _ if seen.findings().iter().any(|finding| finding.is(Code::NoRoomForWrites)) => {
+                "it is not replaced before the other nodes have room for writes".to_owned()
+            }
             _ if is_needed_by_regions(seen, node)
                 || !has_successors(seen, node)
                 || (planned.is_none() && has_all_planned(seen)) =>

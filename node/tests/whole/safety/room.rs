@@ -142,6 +142,24 @@ async fn a_write_in_doubt_is_neither_shown_nor_hidden() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_drain_beside_a_full_node_keeps_its_votes() {
+    let mut cluster = with_one_full().await;
+    cluster.node(0).drain();
+    assert!(!cluster.ends_within(30, cluster.node(0).left()).await);
+    cluster.assert_third_keeps_all();
+    let advice = cluster.findings(1, "drain-blocked").await;
+    assert!(advice.iter().any(|text| text.contains("Enlarge its disk, or start another node")), "{advice:?}");
+
+    cluster.stop(1).await;
+    cluster.run(1).await.unwrap();
+    cluster.join().await;
+    assert!(cluster.ends_within(120, cluster.node(0).left()).await);
+    for id in 0..12 {
+        assert_eq!(cluster.put(id, 1).await.status, 200);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn repairs_go_where_there_is_room() {
     let mut cluster = Cluster::start(4, with_short_logs).await;
     cluster.put_documents(0..DOCUMENTS / 2, DOCUMENT_BYTES).await;

@@ -31,7 +31,7 @@ impl Cluster {
         }
     }
 
-    async fn ends_within(&self, seconds: u64, work: impl Future) -> bool {
+    pub(super) async fn ends_within(&self, seconds: u64, work: impl Future) -> bool {
         self.seams.spawner.timeout(Duration::from_secs(seconds), work).await.is_some()
     }
 }

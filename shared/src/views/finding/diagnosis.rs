@@ -104,7 +104,10 @@ impl Evidence<'_> {
         });
         shards.retain(|shard| *shard != SYSTEM);
         about(Code::NoRoomForWrites, shards, |shards| {
-            format!("too few nodes of {shards} run and have room on their disks, so commands there are refused")
+            format!(
+                "too few nodes of {shards} run and have room on their disks, so commands there are refused. Enlarge the \
+                 full disks, or start the nodes that have failed"
+            )
         })
     }
 
