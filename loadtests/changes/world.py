@@ -81,9 +81,7 @@ class World(Cluster):
     def deploy(self, changes: tuple[str, ...]) -> None:
         release = f"export const changed = {json.dumps(changes)}, hasRetention = {json.dumps(self.has_retention)};"
         # A replay shows values of hidden events, and a rollback leaves values of nested fields.
-        subjects = ("state", "drop", "timers", "run", "untried")
-        intended = [f"script.{change}/{subject}" for change in CHANGES for subject in subjects]
-        self.upload({"kinds.js": SCRIPT, "release.js": release}, ["script.unique/unique", *intended])
+        self.upload({"kinds.js": SCRIPT, "release.js": release}, [f"script.{change}" for change in CHANGES])
 
     def upload(self, modules: dict[str, str], accept: list[str]) -> Any:
         """Returns the changes that the deployment names."""
