@@ -76,7 +76,7 @@ class Family:
                 removal = removal._replace(route="server")
             pending = [thing for thing in self.things if not thing.is_cancelled and removal.route != "force"]
             has_code = self.world.release.has_orders
-            is_refused = any(thing.objects_to(removal) if has_code else thing.waits_below(entity) for thing in pending)
+            is_refused = any(thing.objects_to(removal) if has_code else thing.objects_without_code(removal) for thing in pending)
             # The erasure of a deleted entity may do nothing else.
             purge = Purge(self, entity) if removal.is_command and erases and self.lives[entity] == "exists" else None
             # As a second message of the same decision, the creation arrives during the sweep.
@@ -179,8 +179,8 @@ class Thing(Case):
         """True if it must make this removal fail while it is pending."""
         return False
 
-    def waits_below(self, entity: Entity) -> bool:
-        """True if a descendant of the entity has a call. If its kind is removed, its guard cannot allow the entity's removal."""
+    def objects_without_code(self, removal: Removal) -> bool:
+        """The same while the kinds of orders and items are removed."""
         return False
 
     def breaks_migration(self) -> bool:

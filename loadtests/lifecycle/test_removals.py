@@ -29,13 +29,14 @@ const part = (name, rest) =>
     commands: {
       open: t.object({ secret: t.string(), guarded: t.boolean() }),
       limit: nothing, use: nothing, pay: nothing, paid: t.object({ result: t.callResult() }), end: nothing, purge: nothing,
-      read: nothing, query: nothing, run: nothing, soon: nothing,
+      read: nothing, query: nothing, run: nothing, soon: nothing, owe: nothing,
     },
     events: { set: state, paid: nothing },
     decide: {
       open: (old, body) => set({ ...old, ...body, user: "key:ann" }),
       limit: (old, _, { now }) => set({ ...old, until: now }),
       soon: (old, _, { now }) => set({ ...old, until: now + 2000 }),
+      owe: (old) => set({ ...old, paying: !old.paying }),
       use: ({ secret }) => ({ reply: secret }),
       pay: (old, _, { id }) => ({ ...set({ ...old, paying: true }),
         calls: [{ endpoint: "bank", path: "", body: { id }, answer: "paid" }] }),
@@ -120,7 +121,6 @@ export default kind({
       calls: [{ endpoint: "bank", path: "", body: {}, answer: "paid" }] }),
     paid: ({ until }) => set({ paying: false, until }),
   },
-  deletable: ({ paying }) => !paying,
   expiresAt: ({ until }) => until,
 });
 """
@@ -220,13 +220,25 @@ def test_results_arrive_or_are_reported(cluster, bank, removal, part):
         family.remove(removal, part)
 
     for guarded, family in families.items():
-        stays = (guarded and not removal.startswith("forced")) or (removal, part) == ("own-deletion", "item")
+        stays = not removal.startswith("forced") and (guarded or not removal.endswith("erasure"))
         assert {family.shows_item(sight) for sight in SIGHTS} == {stays}
 
         bank.gates[family.item_id].set()
         until("the result arrives, or is reported", family.has_result if stays else family.is_reported, 30)
         assert family.is_reported() != stays
         assert family.shows_item("read") == (stays and removal != "expiry")
+
+
+@pytest.mark.parametrize("removal", REMOVALS)
+def test_only_force_skips_the_guard_of_a_child(cluster, removal):
+    family = Family(cluster, f"owing-{removal}", guarded=True)
+    assert family.send("server", "POST", "{item}/owe").status == 200
+    family.remove(removal, "shelf")
+    assert {family.shows_item(sight) for sight in SIGHTS} == {not removal.startswith("forced")}
+
+    family.send("server", "POST", "{item}/owe")
+    family.remove(removal, "shelf")
+    assert not family.shows_item("read")
 
 
 @pytest.mark.parametrize(("part", "status"), [("item", 422), ("shelf", 404)])
@@ -270,27 +282,6 @@ def test_scenarios_hold_expiries_too(programs, tmp_path):
     """)
     ended = subprocess.run([f"{programs}/berth", "test", str(tmp_path)], capture_output=True, text=True, check=False)
     assert ended.returncode == 0, ended.stdout + ended.stderr
-
-
-@pytest.mark.parametrize("words", [["test"], ["deploy", "--out", "release.json"]])
-def test_unguarded_calls_are_named(programs, tmp_path, words):
-    (tmp_path / "kinds").mkdir()
-    (tmp_path / "kinds/a.test.js").write_text('import { test } from "berth/test"; test("nothing", () => {});')
-    (tmp_path / "kinds/a.js").write_text("""import { kind, t } from "berth";
-        const define = (name, ...parts) =>
-          kind(Object.assign({ name, state: t.null(), initial: null, events: {}, evolve: {}, commands: {}, decide: {} }, ...parts));
-        const expires = { expiresAt: () => null }, guard = { deletable: () => true }, notifies = { endpoints: ["bank"] };
-        const waits = { ...notifies, commands: { paid: t.object({ result: t.callResult() }) },
-          internal: ["paid"], decide: { paid: () => ({}) } };
-        define("bare", expires, waits); define("guarded", expires, waits, guard); define("notifying", expires, notifies);
-        define("shop", expires); define("shop.bare", waits); define("shop.guarded", waits, guard); define("shopper", waits);
-        define("inn", expires, guard); define("inn.bare", waits);
-    """)
-    command = [f"{programs}/berth", words[0], "kinds", *words[1:]]
-    ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
-    assert ended.returncode == 0, ended.stdout + ended.stderr
-    named = re.findall(r"warning: kinds/a.js:4:\d+: the expiry of (\S+) would drop .* call of (\S+);", ended.stderr)
-    assert named == [("bare", "bare"), ("shop", "shop.bare")], ended.stderr
 
 
 def test_waiting_users_learn_of_an_expiry(cluster):

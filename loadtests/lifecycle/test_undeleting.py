@@ -317,7 +317,7 @@ def test_the_report_names_dropped_results(start_cluster):
         released["/payments/paid"].set()
         until("one is paid", lambda: cluster.state("org.invoice", "acme/paid")["name"] == "paid")
 
-        cluster.delete("org", "acme")
+        assert cluster.call("DELETE", "/v1/entities/org/acme?force=true")[0] == 204
         released["/payments/early"].set()
         until("the invoices are swept", lambda: not list(cluster.entities("org.invoice")))
         released["/payments/late"].set()

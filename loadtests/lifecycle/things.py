@@ -117,6 +117,19 @@ class Child(Thing):
             yield "Value: its history is gone"
 
 
+class GuardedChild(Child):
+    """An item whose guard objects, although it has no call."""
+
+    is_late = False
+
+    def arm(self) -> None:
+        super().arm()
+        self.world.command(*self.item, "set", {"charging": {self.token: True}})
+
+    def objects_to(self, removal: Removal) -> bool:
+        return True
+
+
 class Slot(Thing):
     """An indexed value of an item. After each event, a decision's query finds it exactly if the item is left."""
 
@@ -267,7 +280,7 @@ class Funds(Thing):
         return self.family.send(Removal(self.owner, True, "server"), {}, []) == ["not-deletable"]
 
     def objects_to(self, removal: Removal) -> bool:
-        return removal.entity == self.owner and not removal.is_command
+        return removal.entity != self.owner or not removal.is_command
 
     def breaks_migration(self) -> bool:
         return not self.is_cancelled
@@ -303,10 +316,11 @@ class Call(Thing):
         return is_sent and self.agenda_has(self.target, "calling", "charged")
 
     def objects_to(self, removal: Removal) -> bool:
-        return self.is_guarded or (removal.entity == self.target and removal.is_command and not removal.erases)
+        return self.is_guarded or not removal.erases
 
-    def waits_below(self, entity: Entity) -> bool:
-        return entity != self.target
+    def objects_without_code(self, removal: Removal) -> bool:
+        # The guard of a descendant can no longer allow an erasure.
+        return not removal.erases or removal.entity != self.target
 
     def faults(self, snapshot: Snapshot) -> Iterator[str]:
         yield from super().faults(snapshot)
@@ -345,5 +359,5 @@ class ParkedResult(CallOfChild):
 # Things that never prevent a removal, those that may, and those that users read.
 YIELDING: list[type[Thing]] = [PostponedMessage, ParkedMessage, SentMessage, Timer, DistantTimer, RejectedTimer, Claim, Child, NewerFields]
 YIELDING += [Slot, QueryingMessage, QueryingTimer]
-OBJECTING: list[type[Thing]] = [Call, RefusedRepetition, GuardedCall, CallOfChild, ParkedResult, Funds]
+OBJECTING: list[type[Thing]] = [Call, RefusedRepetition, GuardedCall, CallOfChild, ParkedResult, Funds, GuardedChild]
 READ: list[type[Thing]] = [Content, Stream]

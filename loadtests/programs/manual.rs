@@ -174,10 +174,6 @@ impl Entity for Invoice {
     fn evolve(state: &mut Status, Event::Moved { status }: &Event) {
         *state = *status;
     }
-
-    fn deletable(state: &Status) -> bool {
-        !matches!(state, Status::Charging)
-    }
 }
 
 pub fn main() -> std::process::ExitCode {

@@ -143,7 +143,7 @@ pub enum Bug {
     SharedAnswerIgnoresVerdict,
     /// A call's result is dropped if a relative rejects its `run`.
     RelativeDropsResult,
-    /// A deletion or erasure does not ask the descendants that await a result.
+    /// A deletion or erasure ignores the guards and the calls of descendants.
     DescendantsNotAsked,
     /// An erasure cancels its own calls too.
     ErasureCancelsOwnCalls,
@@ -229,7 +229,7 @@ pub enum Bug {
     ReadIgnoresExpiry,
     /// A read calls an entity deleted by its node's clock, without a tombstone in the log.
     ReadExpiresByOwnClock,
-    /// An expiry asks no guard, although its entity waits for a call.
+    /// An expiry does not wait for the results of calls.
     ExpiryIgnoresCalls,
 }
 

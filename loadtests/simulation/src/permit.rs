@@ -14,10 +14,10 @@ pub const KIND: &str = "permit";
 
 pub(crate) const STAYS_EXPIRED: &str = "an entity that was seen expired stays so";
 pub(crate) const ON_TIME: &str = "entities expire on time";
-pub(crate) const KEEPS_RESULTS: &str = "no expiry drops the result of a guarded call";
+pub(crate) const KEEPS_RESULTS: &str = "no expiry drops the result of a call";
 
 /// It replies with the microseconds that the former permit had left, or with nothing if there was none. A permit that
-/// waits for the result of a call is not deletable, and has a microsecond left at least.
+/// waits for the result of a call has a microsecond left at least.
 #[derive(Clone, Copy, Debug)]
 pub struct Permit;
 
@@ -80,10 +80,6 @@ impl Entity for Permit {
             }
             Event::Charged { .. } => state.pending_calls = state.pending_calls.saturating_sub(1),
         }
-    }
-
-    fn deletable(state: &State) -> bool {
-        state.pending_calls == 0
     }
 
     fn expires_at(state: &State) -> Option<Timestamp> {

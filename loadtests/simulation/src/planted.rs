@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 
 use crate::check::calls::{COMMITTED, UNSENT};
 use crate::check::deployments::RULES;
-use crate::check::families::{ERASED_ALIKE, GUARDED, MEMBERS_READ, SERIAL, WHOLE};
+use crate::check::families::{ERASED_ALIKE, GUARDED, MEMBERS_READ, ONLY_DELAYED, SERIAL, WHOLE};
 use crate::check::lifecycle::{NO_LEAK, ONE_HOLDER, STARTS_ONCE};
 use crate::check::regions::NO_MAJORITY;
 use crate::check::repairs::SAME_EVENTS;
@@ -176,7 +176,8 @@ fn of_bug(bug: Bug) -> Case {
         Bug::OmitReadRecord => (plan!(families::members_come_and_go), SERIAL),
         Bug::RuleBeforeRead | Bug::SharedAnswerIgnoresVerdict => (plan!(families::members_come_and_go), MEMBERS_READ),
         // Without its result, the bill no longer keeps its firm, and the script sees that first.
-        Bug::RelativeDropsResult | Bug::DescendantsNotAsked => (plan!(families::firms_pay_and_close), GUARDED),
+        Bug::RelativeDropsResult => (plan!(families::firms_pay_and_close), ONLY_DELAYED),
+        Bug::DescendantsNotAsked => (plan!(families::firms_pay_and_close), GUARDED),
         Bug::ErasureCancelsOwnCalls => (plan!(families::firms_pay_and_close), ERASED_ALIKE),
         Bug::QuerySkipsSpeculation
         | Bug::QuerySkipsOwnRuns

@@ -35,9 +35,6 @@ const WITHIN_MAX: Duration = Duration::from_secs(23 * 3600);
 /// Limit on the body of a response.
 #[doc(hidden)]
 pub const RESPONSE_BYTES_MAX: usize = 512 * 1024;
-/// Explains why a decision may not delete its entity.
-#[doc(hidden)]
-pub const PENDING_AT_DELETION: &str = "the entity waits for the result of a call, and can delete itself afterwards";
 /// The member of the answering command that has the [`CallResult`].
 const RESULT: &str = "result";
 /// All but the unreserved characters of RFC 3986.

@@ -170,6 +170,11 @@ pub trait Kind: fmt::Debug + Send + Sync {
         None
     }
 
+    /// False if the kind does not declare [`Self::deletable`], which is then always true.
+    fn has_guard(&self) -> bool {
+        false
+    }
+
     /// [`Entity::deletable`].
     fn deletable(&self, state: &State) -> Result<bool, Error>;
 

@@ -32,6 +32,7 @@ mod event;
 pub mod extract;
 #[doc(hidden)]
 pub mod family;
+mod guard;
 mod index;
 #[doc(hidden)]
 pub mod indexes;
@@ -320,8 +321,8 @@ pub trait Entity: Send + Sync + 'static {
     /// The time at which an entity in this state is deleted. From then on, reads, commands and the queries of decisions find it
     /// deleted, and its timer no longer rings. Clients' queries and listings show it until the deletion is written.
     ///
-    /// While the entity or a descendant waits for the result of a call, [`deletable`](Self::deletable) can hold the expiry back,
-    /// and the entity lives on as usual. Otherwise that is not asked, so return `None` while the entity must stay.
+    /// The entity lives on while it or a descendant waits for the result of a call, and while a descendant is not
+    /// [`deletable`](Self::deletable). Its own `deletable` is not asked, so return `None` while the entity must stay.
     ///
     /// A command fails if it leads to a time before March 1973, which has the wrong unit. Raise
     /// [`STATE_VERSION`](Self::STATE_VERSION) when you add or change this function.
@@ -330,13 +331,13 @@ pub trait Entity: Send + Sync + 'static {
         None
     }
 
-    /// True if an entity in this state may be deleted. One that waits for an answer should stay until it has come: it would otherwise
-    /// reach nobody, or a new entity with the same id.
+    /// True if an entity in this state may be deleted. One that waits for the answer to a message should stay until it has come.
     ///
-    /// It is asked when a client deletes or erases the entity. While a call is pending, it is also asked before an ancestor is
-    /// removed, before a command erases the entity, and before the entity or an ancestor expires.
+    /// It is asked when a client deletes or erases the entity, and before an ancestor is deleted, is erased or expires. While a call
+    /// is pending, it is also asked before the entity's own command erases it.
     fn deletable(state: &Self::State) -> bool {
         let _ = state;
+        guard::note_provided::<Self>();
         true
     }
 

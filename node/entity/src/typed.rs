@@ -2,7 +2,7 @@
 //! entity's code inside `contain`.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use serde_json::Value;
@@ -26,7 +26,7 @@ use super::memory::Weight;
 use super::shape::Shape;
 use super::signals::Signals;
 use super::violations::BodySchema;
-use super::{Context, Decision, Entity, Retention, Start, Timestamp, Unique, event, family};
+use super::{Context, Decision, Entity, Retention, Start, Timestamp, Unique, event, family, guard};
 
 /// Adapts a typed [`Entity`] to [`Kind`].
 pub(super) struct Erased<E: Entity> {
@@ -39,6 +39,7 @@ pub(super) struct Erased<E: Entity> {
     commands: Commands<E::Command>,
     access: Option<Arc<Access>>,
     signals: Option<Signals>,
+    has_guard: OnceLock<bool>,
 }
 
 impl<E: Entity> Erased<E> {
@@ -61,7 +62,7 @@ impl<E: Entity> Erased<E> {
             Shape::new(E::STATE_VERSION, E::UNIQUE, schemas).with_aliases(&aliases)
         });
         let (initial, events) = (State::new(E::State::default()), described["events"].clone());
-        Ok(Self { entity, initial, description, events, shape, commands, access, signals })
+        Ok(Self { entity, initial, description, events, shape, commands, access, signals, has_guard: OnceLock::new() })
     }
 
     fn event_schema(&self, event: &EventBody) -> Option<&Value> {
@@ -174,6 +175,10 @@ impl<E: Entity> Kind for Erased<E> {
 
     fn endpoints(&self) -> &'static [&'static str] {
         E::ENDPOINTS
+    }
+
+    fn has_guard(&self) -> bool {
+        *self.has_guard.get_or_init(guard::is_declared::<E>)
     }
 
     fn deletable(&self, state: &State) -> Result<bool, Error> {

@@ -22,7 +22,7 @@ use tokio::runtime::Runtime;
 use super::compile::Compiler;
 use super::progress::{self, deployed, listed};
 use super::release::Release;
-use super::{lost_results, revivals};
+use super::revivals;
 use crate::admin_port::{Access, Address, Asking, Error, ask_within};
 use crate::output;
 
@@ -129,7 +129,6 @@ pub(crate) fn run(
     let load = || Compiler::new(&kinds().ok()?).ok()?.load(&proposal.modules).ok();
     release.warn_of_mutations();
     revivals::warn(&proposal.modules, load, |warning| release.show(warning));
-    lost_results::warn(&proposal.modules, load, |warning| release.show(warning));
 
     if let Some(out) = out {
         return match release.check(&kinds()?)? {

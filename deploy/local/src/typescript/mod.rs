@@ -12,7 +12,6 @@ mod guards;
 pub(crate) mod history;
 mod insertions;
 mod local_module;
-mod lost_results;
 mod mark;
 #[cfg(feature = "typescript")]
 mod messages;

@@ -20,7 +20,7 @@ use serde_json::Value;
 use super::compile::{Compiler, TIME_VARIABLE};
 use super::exploring::{self, Explorations};
 use super::folder::Sources;
-use super::{lost_results, mistake, revivals, vitest};
+use super::{mistake, revivals, vitest};
 use crate::output;
 
 /// The modules that only tests may import.
@@ -91,7 +91,6 @@ pub(crate) fn run(arguments: &Arguments, kinds: &Registry) -> anyhow::Result<Exi
     // Vitest starts this program for each file, and is not yet ready to run a kind.
     if !arguments.for_vitest {
         revivals::warn(&deployed, || Some(quick_kinds.clone()), |warning| sources.show(folder, warning));
-        lost_results::warn(&deployed, || Some(quick_kinds.clone()), |warning| sources.show(folder, warning));
     }
     let files: Vec<_> = sources.tests().map(|(file, runner)| (file.to_owned(), runner)).collect();
     let (arguments, explorations, file) = (arguments.clone(), Explorations::new(quick_kinds), String::new());

@@ -73,7 +73,7 @@ fn wrong_attempt(attempt: &Attempt, end: Option<End>) -> Option<&'static str> {
     }
 }
 
-/// A payer gets results only for its own calls, and for each one if it survives.
+/// A payer gets results only for its own calls, and for each one unless it is erased.
 fn counts(Life { state, end }: &Life) -> Vec<Violation> {
     let mut counts: BTreeMap<&Charge, usize> = state.charges.iter().map(|charge| (charge, 0)).collect();
     let mut wrong = Vec::new();
@@ -83,7 +83,7 @@ fn counts(Life { state, end }: &Life) -> Vec<Violation> {
             None => wrong.push(format!("a payer has got {result:?} for {charge:?}, which it has not made")),
         }
     }
-    counts.retain(|_, count| *count > 1 || (*count == 0 && *end == End::Survived));
+    counts.retain(|_, count| *count > 1 || (*count == 0 && !matches!(end, End::Erased(_))));
     wrong.extend(counts.iter().map(|(charge, count)| format!("{charge:?} has {count} results")));
     wrong.into_iter().map(|what| Violation::new(ONE_RESULT, what)).collect()
 }

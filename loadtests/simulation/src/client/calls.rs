@@ -1,4 +1,4 @@
-//! Clients that have payers call the provider. Each payer has one client, and some are deleted and erased while they have calls.
+//! Clients that have payers call the provider. Each payer has one client, and some are removed while they have calls.
 //! The clients record what they see, and judge nothing.
 
 use std::time::Duration;
@@ -45,7 +45,7 @@ impl Client {
             let orders: Vec<Order> = (0..=self.draw(2)).map(|_| self.draw_order(payer)).collect();
             self.order(payer, &orders).await;
             if payer >= LASTING && self.is_drawn(15) {
-                lives.push(self.end_life(&entity).await);
+                lives.extend(self.end_life(&entity, end).await);
             }
             self.seams.spawner.sleep(Duration::from_nanos(self.draw(2 * pause.as_nanos() as u64 + 1))).await;
         }
@@ -81,15 +81,42 @@ impl Client {
         self.tell(&format!("payer/{payer}/pay"), &key, &json!({ "orders": orders })).await;
     }
 
-    /// Reads a payer, and deletes or erases it.
-    async fn end_life(&mut self, entity: &str) -> Life {
-        let (state, key) = (self.payer(entity).await, format!("removal-{}", self.writes));
+    /// Reads a payer, and deletes or erases it. Returns `None` if it cannot be deleted until the run is `end` nanoseconds old.
+    async fn end_life(&mut self, entity: &str, end: u64) -> Option<Life> {
         if self.is_drawn(50) {
-            self.remove(entity, &key).await;
-            return Life { state, end: End::Deleted };
+            return self.delete_payer(entity, end).await.map(|state| Life { state, end: End::Deleted });
         }
-        self.remove(&format!("{entity}?erase=true"), &key).await;
-        Life { state, end: End::Erased(self.host.elapsed_nanos()) }
+        let state = self.payer(entity).await;
+        self.remove(&format!("{entity}?erase=true"), &format!("removal-{}", self.writes)).await;
+        Some(Life { state, end: End::Erased(self.host.elapsed_nanos()) })
+    }
+
+    /// Tries until a deletion is accepted, and returns the last state. That is exact, because the deletion names its version.
+    async fn delete_payer(&mut self, entity: &str, end: u64) -> Option<State> {
+        let path = format!("/v1/entities/{entity}");
+        while self.host.elapsed_nanos() < end {
+            let read = self.send("GET", &path, &[], "").await.ok().filter(|answer| answer.status == 200);
+            if let Some(found) = read.and_then(|answer| answer.json()) {
+                let key = format!("removal-{}", self.host.elapsed_nanos());
+                let version = format!("\"{}\"", found["version"]);
+                if self.is_deleted_by(&path, &[("idempotency-key", &key), ("if-match", &version)]).await {
+                    return Some(serde_json::from_value(found["state"].clone()).expect("it is a payer"));
+                }
+            }
+            self.seams.spawner.sleep(LOOK_INTERVAL).await;
+        }
+        None
+    }
+
+    /// Repeats a deletion until it has an outcome.
+    async fn is_deleted_by(&mut self, path: &str, headers: &[(&str, &str)]) -> bool {
+        loop {
+            match self.send("DELETE", path, headers, "").await.map(|answer| answer.status) {
+                Ok(200 | 204) => return true,
+                Ok(412 | 422) => return false,
+                _ => self.seams.spawner.sleep(LOOK_INTERVAL).await,
+            }
+        }
     }
 
     async fn payer(&mut self, entity: &str) -> State {

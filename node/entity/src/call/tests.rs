@@ -86,12 +86,11 @@ fn a_passed_deadline_answers_unknown() {
 }
 
 #[test]
-fn results_never_reach_a_successor() {
-    go(charge, "a")
-        .when_deleted()
-        .when("go", json!({ "text": "bb" }))
-        .when_time_passes(WITHIN_DEFAULT)
-        .then_events([Event::Ended { number: 2, result: CallResult::unknown() }]);
+fn deletions_wait_only_for_results() {
+    let waiting = go(charge, "a").when_deleted().then_rejected("not-deletable");
+    waiting.when_time_passes(WITHIN_DEFAULT).when_deleted().then_deleted();
+
+    go(|_| Call::get("pay", "/"), "a").when_deleted().then_deleted();
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! The rules for removing an entity: when its guard objects, and which commands erase it after its deletion. Pure, except that a
 //! kind's script blocks.
 
+use std::time::Duration;
+
 use super::{Halt, Life, Member};
 use crate::EntityKey;
 use crate::erased::{Accepted, Command, Error, Kind, Rejected, State, Verdict};
@@ -8,6 +10,10 @@ use crate::script::ScriptCommand;
 
 /// Code of the rejection for a deletion or an erasure that a guard does not allow.
 pub const NOT_DELETABLE: &str = "not-deletable";
+
+/// Limit on the time for which a call holds back removals, and for which calls hold back an expiry. Every call ends sooner, unless
+/// it is held after a restore, or its result is parked.
+pub const HOLD_MAX: Duration = Duration::from_hours(24);
 
 /// Replaces the text of the refusal for a command that [does more](OnLastState::DoesMore) than erase a deleted entity.
 pub const DOES_MORE_DETAIL: &str = "the entity or an ancestor is deleted, so a command may only erase it, but this one also has a call, \
@@ -40,16 +46,23 @@ pub fn refuse_deletion(kind: &dyn Kind, life: Life, state: &State) -> Result<Opt
     Ok(objects.then(|| Rejected { reason: NOT_DELETABLE, detail: detail.to_owned() }))
 }
 
-/// The same for an entity with a pending call, which an erasure or the deletion of an ancestor would take along. The text names no
-/// id, because the caller may have no right to that entity.
-pub fn refuse_while_waiting(kind: &dyn Kind, life: Life, state: &State) -> Result<Option<Rejected>, Error> {
+/// The same for an entity that goes with an ancestor, or that a command erases while it waits for a result. The text names no id,
+/// because the caller may have no right to that entity.
+pub fn refuse_taking(kind: &dyn Kind, life: Life, state: &State) -> Result<Option<Rejected>, Error> {
     Ok(refuse_deletion(kind, life, state)?.map(|rejected| {
-        let kind = kind.name();
         let detail = format!(
-            "this would remove an entity of the kind {kind} that waits for the result of a call, and is not deletable"
+            "this would remove an entity of the kind {} whose state is not deletable; settle that entity first, or have an admin \
+             send DELETE with force=true",
+            kind.name()
         );
         Rejected { detail, ..rejected }
     }))
+}
+
+/// The rejection for a removal that would drop the result of a call.
+pub fn awaits_result() -> Rejected {
+    let detail = "the entity or a descendant waits for the result of a call; try again once that has arrived";
+    Rejected { reason: NOT_DELETABLE, detail: detail.to_owned() }
 }
 
 /// True if the kind lists the command as erasing.

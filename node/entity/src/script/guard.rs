@@ -9,12 +9,6 @@ impl ScriptKind {
         self.definition.functions.contains_key("deletable")
     }
 
-    /// True if the kind has an endpoint, and a command that can take the result of a call.
-    pub fn takes_call_results(&self) -> bool {
-        let has_result = |schema: &serde_json::Value| schema.pointer("/properties/result").is_some();
-        !self.definition.endpoints.is_empty() && self.definition.commands.values().any(has_result)
-    }
-
     /// Blocks. Fails if the state cannot be migrated, or does not fit the schema.
     pub(super) fn run_deletable(&self, state: &State) -> Result<bool, Error> {
         if !self.has_guard() {

@@ -363,6 +363,10 @@ impl Kind for ScriptKind {
         self.run_decide(state, command.get(self.name)?, context)
     }
 
+    fn has_guard(&self) -> bool {
+        ScriptKind::has_guard(self)
+    }
+
     fn deletable(&self, state: &State) -> Result<bool, Error> {
         self.run_deletable(state)
     }

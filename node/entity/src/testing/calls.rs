@@ -6,8 +6,21 @@ use super::Scenario;
 use super::key_order::KeyOrder;
 use super::runner::{Effects, Error, Runner};
 use crate::erased::Rejected;
+use crate::family::{self, HOLD_MAX};
 use crate::message::Written;
 use crate::{Call, CallResult, Entity, Message, Timestamp, call};
+
+pub(super) struct PendingCall {
+    pub(super) call: Call,
+    /// The time of its decision.
+    pub(super) made: Timestamp,
+}
+
+impl PendingCall {
+    pub(super) fn deadline(&self) -> Timestamp {
+        self.call.deadline(self.made)
+    }
+}
 
 impl<E: Entity> Scenario<E> {
     /// Ends the oldest pending call that an earlier step made with [`answer(command, …)`](Call::answer), and runs that command.
@@ -17,7 +30,7 @@ impl<E: Entity> Scenario<E> {
     #[track_caller]
     pub fn when_call_ends(self, command: &str, result: CallResult) -> Self {
         self.run(format!("after the result {command} {result:?}"), |runner, effects| {
-            let commands = || runner.calls.iter().map(|(_, call)| call.answer.as_ref().map(|(name, _)| name));
+            let commands = || runner.calls.iter().map(|it| it.call.answer.as_ref().map(|(name, _)| name));
             let Some(place) = commands().position(|name| name.is_some_and(|name| name == command)) else {
                 let pending = commands().flatten().cloned().collect();
                 return Err(Error::NotCalled { command: command.to_owned(), pending });
@@ -40,24 +53,30 @@ impl Runner {
     pub(super) fn refuse_calls(&self, events: &[EventBody], calls: &[Call]) -> Option<Rejected> {
         let deletes = events.last().is_some_and(|last| is_tombstone(&last.event_type));
         let cancels = events.last().is_some_and(EventBody::is_erasure);
-        let waits = (!cancels && !self.calls.is_empty()) || calls.iter().any(|call| call.answer.is_some());
-        let pending = || Rejected { reason: "not-deletable", detail: call::PENDING_AT_DELETION.to_owned() };
-        call::refuse_invalid(calls).or_else(|| (deletes && waits).then(pending))
+        // Two parked results that both delete would wait for each other.
+        let has_earlier =
+            if self.running_result.is_some() { self.awaits_response(self.now) } else { self.is_waiting(self.now) };
+        let waits = (!cancels && has_earlier) || calls.iter().any(|call| call.answer.is_some());
+        call::refuse_invalid(calls).or_else(|| (deletes && waits).then(family::awaits_result))
     }
 
     pub(super) fn make_calls(&mut self, calls: Vec<Call>, effects: &mut Effects) {
-        self.calls.extend(calls.iter().map(|call| (call.deadline(self.now), call.clone())));
+        self.calls.extend(calls.iter().map(|call| PendingCall { call: call.clone(), made: self.now }));
         effects.calls.extend(calls);
     }
 
-    /// Nobody learns when a call without an answering command ends, so it may take all its time.
-    pub(super) fn has_calls_at(&self, now: Timestamp) -> bool {
-        self.calls.iter().any(|(deadline, call)| call.answer.is_some() || *deadline >= now)
+    /// True if a result holds back the entity's deletion. One that is running does not count.
+    pub(super) fn is_waiting(&self, now: Timestamp) -> bool {
+        self.awaits_response(now) || self.parked_results.iter().any(|(made, _)| now < *made + HOLD_MAX)
+    }
+
+    fn awaits_response(&self, now: Timestamp) -> bool {
+        self.calls.iter().any(|it| it.call.answer.is_some() && now < it.made + HOLD_MAX)
     }
 
     /// The earliest deadline, and the place of its call.
     pub(super) fn next_deadline(&self) -> Option<(Timestamp, usize)> {
-        self.calls.iter().map(|(deadline, _)| *deadline).zip(0..).min()
+        self.calls.iter().map(PendingCall::deadline).zip(0..).min()
     }
 
     pub(super) fn end_call(
@@ -67,13 +86,13 @@ impl Runner {
         order: &KeyOrder,
         effects: &mut Effects,
     ) -> Result<(), Error> {
-        let (_, call) = self.calls.remove(place);
+        let call = self.calls.remove(place);
         self.answer_call(call, result, order, effects)
     }
 
     pub(super) fn answer_call(
         &mut self,
-        call: Call,
+        PendingCall { call, made }: PendingCall,
         result: &CallResult,
         order: &KeyOrder,
         effects: &mut Effects,
@@ -82,8 +101,8 @@ impl Runner {
         let Some((command, fields)) = call.answer else { return Ok(()) };
         let message = Message::new(self.key.kind(), self.key.id(), command, result.added_to(&fields));
         let message = Message { body_json: Written::new(json.as_deref()), ..message };
-        if !self.run_result(&message, effects)? {
-            self.parked_results.push(message);
+        if !self.run_result(made, &message, effects)? {
+            self.parked_results.push((made, message));
         }
         Ok(())
     }
@@ -91,28 +110,29 @@ impl Runner {
     /// Runs the oldest parked result that no relative rejects any more. Returns false if there is none.
     pub(super) fn retry_result(&mut self, effects: &mut Effects) -> Result<bool, Error> {
         for place in 0..self.parked_results.len() {
-            let message = self.parked_results.remove(place);
-            if self.run_result(&message, effects)? {
+            let (made, message) = self.parked_results.remove(place);
+            if self.run_result(made, &message, effects)? {
                 return Ok(true);
             }
             // The test has seen this rejection when the call ended.
             effects.refusals.pop_back();
-            self.parked_results.insert(place, message);
+            self.parked_results.insert(place, (made, message));
         }
         Ok(false)
     }
 
     /// Returns false if the result must wait for a relative.
-    fn run_result(&mut self, message: &Message, effects: &mut Effects) -> Result<bool, Error> {
-        (self.runs_result, self.is_obstructed) = (true, false);
-        // An expiry that no guard holds back drops the result.
+    fn run_result(&mut self, made: Timestamp, message: &Message, effects: &mut Effects) -> Result<bool, Error> {
+        self.running_result = Some(made);
+        self.is_obstructed = false;
+        // An expiry that has waited too long drops the result.
         let expired = self.expire_overdue(effects);
         let was_held = self.overdue().next().is_some();
         let received = match expired {
             Ok(_) if self.exists => self.receive(&self.key.clone(), message, effects).map(drop),
             expired => expired.map(drop),
         };
-        self.runs_result = false;
+        self.running_result = None;
         received?;
 
         let has_ended = !self.is_obstructed;

@@ -97,9 +97,9 @@ impl Runner {
         self.waits_for_relative = has_asked && changes.is_empty() && accepted.events.is_empty();
         let reply = accepted.reply.clone();
         changes.push(self.change(accepted, json)?);
-        if let Some(Rejected { reason, detail }) = self.ask_waiting(&changes)? {
+        if let Some(Rejected { reason, detail }) = self.refuse_removals(&changes)? {
             // A timer has no principal. It rings again, and a result is tried again.
-            if !is_answered && !principal.is_empty() && !self.runs_result {
+            if !is_answered && !principal.is_empty() && self.running_result.is_none() {
                 return Err(Error::InvalidCall(detail));
             }
             (self.waits_for_relative, self.is_obstructed) = (true, true);
@@ -132,7 +132,7 @@ impl Runner {
         effects: &mut Effects,
     ) -> Result<Outcome, Error> {
         // A timer has no principal.
-        let is_message = !principal.is_empty() && !self.runs_result;
+        let is_message = !principal.is_empty() && self.running_result.is_none();
         if is_answered || (is_message && limit.overfills_entity()) {
             Ok(effects.reject("too-large", limit.to_string()))
         } else {
@@ -148,9 +148,13 @@ impl Runner {
             effects.reject(NOT_FOUND, "the entity has no events".to_owned());
         } else if let Some(rejected) = family::refuse_deletion(&*self.kind, self.life(), &self.state)? {
             effects.reject(rejected.reason, rejected.detail);
+        } else if !tombstone.is_erasure() && self.is_waiting(self.now) {
+            let Rejected { reason, detail } = family::awaits_result();
+            effects.reject(reason, detail);
         } else if self.exists || tombstone.is_erasure() {
             let change = self.removal(tombstone)?;
-            match self.ask_waiting(std::slice::from_ref(&change))?.or_else(|| self.refuse_invalid(&change.messages)) {
+            match self.refuse_removals(std::slice::from_ref(&change))?.or_else(|| self.refuse_invalid(&change.messages))
+            {
                 Some(rejected) => drop(effects.reject(rejected.reason, rejected.detail)),
                 None => self.commit_all(vec![change], effects)?,
             }
@@ -158,30 +162,38 @@ impl Runner {
         Ok(())
     }
 
-    /// Asks the guards of the entities with pending calls that these changes would erase, or remove with an ancestor.
-    fn ask_waiting(&self, changes: &[Change]) -> Result<Option<Rejected>, Error> {
-        let change_of =
-            |key: &EntityKey| changes.iter().find(|change| change.key == *key).map(|change| &change.accepted);
-        let deletes = |accepted: &Accepted| accepted.events.last().is_some_and(|last| is_tombstone(&last.event_type));
-        if !changes.iter().any(|change| deletes(&change.accepted)) {
+    /// The rejection for changes that would take along a descendant which is not deletable or waits for a result, or that would erase
+    /// an entity which is both.
+    fn refuse_removals(&self, changes: &[Change]) -> Result<Option<Rejected>, Error> {
+        let change_of = |key: &EntityKey| {
+            let change = changes.iter().find(|change| change.key == *key)?;
+            Some((change.accepted.events.last()?, &change.accepted))
+        };
+        let tombstone_of =
+            |key: EntityKey| change_of(&key).map(|(last, _)| last).filter(|it| is_tombstone(&it.event_type));
+        if changes.iter().all(|change| tombstone_of(change.key.clone()).is_none()) {
             return Ok(None);
         }
+
+        let mut drops_result = false;
         for runner in self.relatives.values().chain([self]) {
-            let change = change_of(&runner.key).filter(|accepted| !accepted.events.is_empty());
-            let has_calls = runner.has_calls_at(self.now);
-            let waits = has_calls || !runner.parked_results.is_empty() || change.is_some_and(|it| !it.calls.is_empty());
-            let follows = waits && runner.key.ancestors().any(|ancestor| change_of(&ancestor).is_some_and(deletes));
-            let state = match change {
-                Some(own) if has_calls && own.events.iter().any(EventBody::is_erasure) => &runner.state,
-                Some(own) if follows && !deletes(own) => &own.state,
-                None if follows => &runner.state,
+            let above: Vec<_> = runner.key.ancestors().filter_map(tombstone_of).collect();
+            let is_waiting = runner.is_waiting(self.now);
+            let (state, calls) = match change_of(&runner.key) {
+                Some((last, _)) if last.is_erasure() && is_waiting => (&runner.state, None),
+                Some((last, _)) if is_tombstone(&last.event_type) => continue,
+                Some((_, own)) if !above.is_empty() => (&own.state, Some(own.calls.as_slice())),
+                None if runner.exists && !above.is_empty() => (&runner.state, Some(&[][..])),
                 _ => continue,
             };
-            if let Some(rejected) = family::refuse_while_waiting(&*runner.kind, Life::Exists, state)? {
+            if let Some(rejected) = family::refuse_taking(&*runner.kind, Life::Exists, state)? {
                 return Ok(Some(rejected));
             }
+
+            let waits = calls.is_some_and(|calls| is_waiting || calls.iter().any(|call| call.answer.is_some()));
+            drops_result |= waits && above.iter().any(|tombstone| !tombstone.is_erasure());
         }
-        Ok(None)
+        Ok(drops_result.then(family::awaits_result))
     }
 
     /// Erases the deleted entity and returns true, if the command only erases it in its last state. `audience` is set if the caller

@@ -1,4 +1,4 @@
-//! The runner's rules for expiry: which entities it deletes, which a guard keeps, and which users learn that they are too late.
+//! The runner's rules for expiry: which entities it deletes, which are held back, and which users learn that they are too late.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::runner::{Effects, Error, Runner};
 use super::users::Caller;
 use crate::access::{Audience, Standing};
-use crate::family::Life;
+use crate::family::{HOLD_MAX, Life};
 use crate::{EntityKey, Timestamp};
 
 /// The entities that a node would call deleted by `now`, although no step has deleted them yet.
@@ -16,7 +16,7 @@ pub(super) fn expired_among(runners: &BTreeMap<EntityKey, Runner>, now: Timestam
     let mut expired = BTreeSet::new();
     for overdue in runners.values().filter(|runner| runner.is_overdue(now)) {
         let going: Vec<_> = runners.values().filter(|runner| runner.exists_from(&overdue.key)).collect();
-        if matches!(overdue.is_held_by(going.iter().copied(), now), Ok(false)) {
+        if matches!(overdue.is_held_by(&going, now), Ok(false)) {
             expired.extend(going.iter().map(|runner| runner.key.clone()));
         }
     }
@@ -72,17 +72,25 @@ impl Runner {
         overdue.sort_by_key(|runner| runner.expiry);
 
         for runner in overdue {
-            if !runner.is_held_by(self.existing_from(&runner.key), self.now)? {
+            let going: Vec<_> = self.existing_from(&runner.key).collect();
+            if !runner.is_held_by(&going, self.now)? {
                 return Ok(Some(runner.key.clone()));
             }
         }
         Ok(None)
     }
 
-    /// True if one of `going`, which are this entity and its descendants, waits for a call, and the guard of either objects.
-    fn is_held_by<'a>(&self, going: impl Iterator<Item = &'a Self>, now: Timestamp) -> Result<bool, Error> {
-        for caller in going.filter(|it| it.has_calls_at(now) || it.runs_result || !it.parked_results.is_empty()) {
-            if !caller.kind.deletable(&caller.state)? || !self.kind.deletable(&self.state)? {
+    /// True if the entity or a descendant waits for a result, or if the guard of a descendant objects. `family` has all of those.
+    fn is_held_by(&self, family: &[&Self], now: Timestamp) -> Result<bool, Error> {
+        let going = || family.iter().filter(|it| it.exists_from(&self.key));
+        let runs_result = |it: &Self| it.running_result.is_some_and(|made| now < made + HOLD_MAX);
+        if self.expiry.is_some_and(|at| now < at + HOLD_MAX) && going().any(|it| it.is_waiting(now) || runs_result(it))
+        {
+            return Ok(true);
+        }
+
+        for below in going().filter(|it| it.key != self.key) {
+            if !below.kind.deletable(&below.state)? && (!below.is_overdue(now) || below.is_held_by(family, now)?) {
                 return Ok(true);
             }
         }

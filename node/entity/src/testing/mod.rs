@@ -189,7 +189,8 @@ impl<E: Entity> Scenario<E> {
         self.run(format!("after {duration:?} passed"), |runner, effects| runner.advance(duration, effects))
     }
 
-    /// Deletes the entity, as a client would. This is rejected with `not-deletable` unless [`Entity::deletable`] allows it.
+    /// Deletes the entity, as a client would. This is rejected with `not-deletable` unless [`Entity::deletable`] allows it, and
+    /// while the entity waits for the result of a call.
     #[must_use = "check the result with a `then` method"]
     #[track_caller]
     pub fn when_deleted(self) -> Self {

@@ -13,6 +13,7 @@ use berth_types::ids::Version;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
+use super::calls::PendingCall;
 use super::key_order::KeyOrder;
 use super::lifecycle::ValueClaims;
 use super::successes::Success;
@@ -64,12 +65,12 @@ pub(super) struct Runner {
     pub(super) claims: ValueClaims,
     /// The details of the answer that runs next.
     pub(super) answer: Option<Box<Answer>>,
-    /// True while the result of a call runs, which a limit parks.
-    pub(super) runs_result: bool,
+    /// Set while the result of a call runs, which a limit parks: the time of that call's decision.
+    pub(super) running_result: Option<Timestamp>,
     /// True if the last command was rejected, but not by its own `decide`.
     pub(super) is_obstructed: bool,
-    /// The results of calls that were rejected in that way, oldest first.
-    pub(super) parked_results: Vec<Message>,
+    /// The results of calls that were rejected in that way, oldest first, each with the time of its call's decision.
+    pub(super) parked_results: Vec<(Timestamp, Message)>,
     /// Number of decisions so far. It seeds their random values, so these are the same in every run of a test.
     pub(super) decisions: u128,
     /// Undelivered messages from the entity to itself, by time of delivery, and then in the order in which they were sent.
@@ -77,8 +78,8 @@ pub(super) struct Runner {
     own: BTreeMap<Timestamp, VecDeque<(Message, Option<Answer>, u32)>>,
     /// Unanswered messages to other entities, oldest first.
     pub(super) unanswered: Vec<Unanswered>,
-    /// Pending calls with their deadlines, oldest first.
-    pub(super) calls: Vec<(Timestamp, Call)>,
+    /// Oldest first.
+    pub(super) calls: Vec<PendingCall>,
     /// The commands that have taken effect in its decisions, also on relatives.
     pub(super) successes: BTreeSet<Success>,
     /// Set in random tests and worlds.
@@ -175,7 +176,7 @@ impl Runner {
             history: Vec::new(),
             client: None,
             claims: ValueClaims::default(),
-            runs_result: false,
+            running_result: None,
             is_obstructed: false,
             parked_results: Vec::new(),
             answer: None,

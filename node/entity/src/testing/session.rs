@@ -8,6 +8,7 @@ use berth_types::event::EventBody;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
+use super::calls::PendingCall;
 use super::key_order::KeyOrder;
 use super::runner::{Effects, Refusal, Runner};
 use super::users::Caller;
@@ -104,7 +105,7 @@ impl Session {
                 )?;
             }
             Step::CallEnds { command, result, json } => {
-                let answers = |(_, call): &(_, Call)| call.answer.as_ref().is_some_and(|(name, _)| *name == command);
+                let answers = |it: &PendingCall| it.call.answer.as_ref().is_some_and(|(name, _)| *name == command);
                 let place = runner.calls.iter().position(answers);
                 let place = place.ok_or(format!("no call waits for the answer {command}"))?;
                 runner.end_call(place, &result, &KeyOrder::of(json.as_deref()), effects)?;
@@ -206,7 +207,7 @@ impl Session {
     }
 
     fn call_json(&self, call: &Call) -> Value {
-        let pending = self.runner.calls.iter().rev().find(|(_, pending)| pending == call);
+        let pending = self.runner.calls.iter().rev().find(|pending| pending.call == *call);
         without_nulls(json!({
             "endpoint": call.endpoint,
             "method": call.method,
@@ -216,7 +217,7 @@ impl Session {
             "key": call.key,
             "atMostOnce": call.is_at_most_once.then_some(true),
             "responseHeaders": Some(&call.response_headers).filter(|names| !names.is_empty()),
-            "deadline": millis(pending.map_or_else(|| call.deadline(self.runner.now), |(deadline, _)| *deadline)),
+            "deadline": millis(pending.map_or_else(|| call.deadline(self.runner.now), PendingCall::deadline)),
             "answer": call.answer.as_ref().map(|(command, fields)| json!({ "command": command, "fields": fields })),
         }))
     }

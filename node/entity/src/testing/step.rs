@@ -125,7 +125,7 @@ impl Runner {
     }
 
     pub(super) fn call_answers(&self) -> impl Iterator<Item = &str> {
-        self.calls.iter().map(|(_, call)| call.answer.as_ref().map_or("", |(name, _)| name.as_str()))
+        self.calls.iter().map(|it| it.call.answer.as_ref().map_or("", |(name, _)| name.as_str()))
     }
 
     pub(super) fn delete_for(&mut self, caller: &Caller, effects: &mut Effects) -> Result<(), Error> {

@@ -14,6 +14,7 @@ use berth_shared::seam::Seams;
 
 use super::command::{Action, Command};
 use super::families::Families;
+use super::family::surveys::Surveys;
 use super::loading::Loaded;
 use super::speculation::Speculation;
 use super::verdict::{Verdict, View};
@@ -32,6 +33,7 @@ pub(super) struct Basis {
     pub(super) seams: Seams,
     pub(super) speculation: Speculation,
     pub(super) families: Families,
+    pub(super) surveys: Surveys,
     /// The shard's time in this term, which is ahead of the applied one.
     pub(super) time: ShardTime,
 }
@@ -39,7 +41,14 @@ pub(super) struct Basis {
 impl Basis {
     pub(super) fn new(shard: Arc<Shard>, seams: Seams) -> Self {
         let time = ShardTime::new(seams.clock.now(), 0);
-        Self { shard, seams, speculation: Speculation::default(), families: Families::default(), time }
+        Self {
+            shard,
+            seams,
+            speculation: Speculation::default(),
+            families: Families::default(),
+            surveys: Surveys::default(),
+            time,
+        }
     }
 
     /// Returns the entity on which the next decision must be based; `None` if it is not in memory.

@@ -166,7 +166,7 @@ impl Batcher {
             last_states.forget(&command.key);
         }
 
-        let Verdict { mut events, state, json, wanted, .. } = verdict;
+        let Verdict { mut events, state, deleted, json, wanted, .. } = verdict;
         basis.speculation.wanted_since.note(&command.key, wanted);
         if let Some(agenda) = &agenda {
             self.note_rows(&agenda.rows, &mut basis.speculation);
@@ -177,6 +177,7 @@ impl Batcher {
 
         let changed = !events.is_empty();
         if changed {
+            basis.surveys.note_change(&command.key, deleted);
             self.draft.state_bytes += json.as_ref().map_or(0, Bytes::len) + state.memory_bytes();
         }
         self.draft.after.push(json.filter(|_| changed).map(|json| After { state, json }));

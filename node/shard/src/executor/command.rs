@@ -30,7 +30,7 @@ use super::facts::Facts;
 use super::internal_command::InternalCommand;
 use super::migration_step::Step;
 use super::shedding::Ticket;
-use super::verdict::{Verdict, View};
+use super::verdict::{Change, Verdict, View};
 use crate::reports::{EXPIRY, OpenReport};
 use crate::state::agenda::{Envelope, Sweep};
 use crate::state::kinds::penalties::Ruling;
@@ -227,6 +227,16 @@ impl Command {
         let json = verdict.json.clone()?;
         let may_lack_defaults = verdict.events.is_empty() && self.wants_state && self.kind.script().is_some();
         if may_lack_defaults { self.kind.served_json(&verdict.state).ok() } else { Some(json) }
+    }
+
+    /// The entities that the command's verdict changes. `view` is its own entity before that.
+    pub(super) fn changes<'a>(&'a self, view: &'a View, verdict: &'a Verdict) -> impl Iterator<Item = Change<'a>> {
+        let relatives = verdict.relatives.iter().filter_map(|relative| {
+            let seen = &relative.seen;
+            Some(Change { key: &seen.key, kind: &*seen.kind, before: &seen.view, verdict: relative.change.as_ref()? })
+        });
+        let own = Change { key: &self.key, kind: &*self.kind, before: view, verdict };
+        relatives.chain([own]).filter(|change| !change.verdict.events.is_empty())
     }
 
     /// Gives a timer the command for which it is due. That of a kind in Rust has no name.

@@ -21,9 +21,9 @@ use super::command::{Action, Command};
 use super::decide::decide;
 use super::failures::script_failed;
 use super::family::grouping::RecordGroup;
-use super::family::guards;
 use super::family::kin::Kin;
 use super::family::relatives::{add_witnesses, decide_with_kin};
+use super::family::{guards, waiting};
 use super::loading::Loaded;
 use super::queue::CommandQueue;
 use super::replicated::origin_for;
@@ -104,7 +104,8 @@ impl Decider {
         forgetting::erase_forgotten(basis, &view, command, &mut verdict)?;
         command.check_undeletion(&view, &verdict, &basis.shard)?;
         calls::check_unswept_result(&view, command, &verdict)?;
-        guards::check_waiting(basis, &view, command, &verdict)?;
+        waiting::check_waiting(basis, &view, command, &mut verdict)?;
+        guards::check_guards(basis, &view, command, &verdict)?;
         let mut relatives = std::mem::take(&mut verdict.relatives);
         if has_queried {
             add_witnesses(basis, command, &mut relatives)?;
@@ -175,7 +176,8 @@ fn direct_verdict(
 
     // An entity whose expiry has come is deleted before anything else may see it.
     let source = |key: &EntityKey, kind: &dyn Kind| basis.view_of_relative(key, kind, loaded);
-    let mut kin = Kin::new(&basis.families.registry, &source, false, basis.present(time_micros));
+    let suspects = |key: &EntityKey| basis.surveys.suspects(key);
+    let mut kin = Kin::new(&basis.families.registry, &source, &suspects, false, basis.present(time_micros));
     if let Some(mut verdict) = kin.expiry_verdict(view, command)? {
         command.set_expiring();
         lifecycle::add_reactions(basis, view, command, &mut verdict)?;
@@ -183,7 +185,7 @@ fn direct_verdict(
     }
 
     if command.is_timer() {
-        effects::wake(&basis.shard, view, command, time_micros)?;
+        effects::wake(basis, view, command, time_micros)?;
     }
     if matches!(command.action, Action::PassTime(passed) if time_micros <= passed) {
         let detail = "the time is not yet in the past by the clock of the entity's shard; try again later";
@@ -248,7 +250,7 @@ fn script_verdict(
     if command.is_timer() && due.is_none() && !verdict.events.is_empty() {
         command.set_expiring();
     } else if command.is_timer() {
-        effects::ring(&basis.shard, due, timers.expiry.before, command, time_micros)?;
+        effects::ring(basis, due, timers.expiry.before, command, time_micros)?;
     }
     lifecycle::add_reactions(basis, view, command, &mut verdict)?;
     Ok((verdict, timers))

@@ -4,15 +4,16 @@
 //! decision is dropped, and made again behind an [`Action::Expire`]. A [read](crate::reads::expiry) waits for such a deletion too.
 //! So nobody sees an entity expired before the log says so, and no clock can bring it back.
 //!
-//! While the entity or a descendant waits for a call, [`guards`] can hold the expiry back. Nothing is stored about that: each
-//! command that meets the entity asks them, and its timer does so at intervals.
+//! The expiry is held back while the entity or a descendant is [`waiting`] for a call, and while the [guard](super::family::guards) of a
+//! descendant objects. Nothing is stored about that: each command that meets the entity looks again, and its timer does so at intervals.
 
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
 
+use berth_node_entity::Timestamp;
 use berth_node_entity::erased::{self, Kind};
-use berth_node_entity::family::NOT_DELETABLE;
+use berth_node_entity::family::{self, HOLD_MAX, NOT_DELETABLE};
 use berth_node_storage::record::{EventBody, Outcome};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
@@ -24,8 +25,9 @@ use super::basis::Basis;
 use super::command::{Action, Answer, Command};
 use super::decide;
 use super::facts::Fact;
-use super::family::guards;
+use super::family::guards::Objection;
 use super::family::kin::Kin;
+use super::family::waiting;
 use super::migration_step::Step;
 use super::queued::Queued;
 use super::undecided::{Stop, Undecided};
@@ -69,12 +71,12 @@ impl Kin<'_> {
 
         // A failure puts the timer off, so that operators learn of it.
         let expiry = if view.exists() { running::within(key, || kind.expires_at(&view.state))? } else { None };
-        if expiry.is_none_or(|at| at.as_micros() > self.present_micros) {
+        let Some(expiry) = expiry.filter(|at| at.as_micros() <= self.present_micros) else {
             return Ok((!command.is_timer()).then(|| Verdict::without_events(view, Outcome::done())));
-        }
+        };
 
         let mut asking = self.afresh();
-        if let Some(objection) = asking.ask_before_expiry((key, kind, view), command)? {
+        if let Some(objection) = asking.ask_before_expiry(key, expiry, command)? {
             // The timer goes on as for any living entity.
             return Ok((!command.is_timer()).then(|| objection.into_verdict(view)));
         }
@@ -96,16 +98,31 @@ impl Kin<'_> {
         if expired.is_empty() { decided } else { Err(Stop::Expired(expired)) }
     }
 
-    /// True if the entity's expiry has come, and no guard is known to hold it back.
+    /// True if the entity's expiry has come, and nothing is known to hold it back.
     pub(super) fn has_expired(&self, entity: (&EntityKey, &dyn Kind, &View), command: &Command) -> Result<bool, Stop> {
-        Ok(is_overdue(entity, command, self.present_micros)?
-            && self.afresh().ask_before_expiry(entity, command)?.is_none())
+        let Some(expiry) = expiry_of(entity, command)?.filter(|at| at.as_micros() <= self.present_micros) else {
+            return Ok(false);
+        };
+        Ok(self.afresh().ask_before_expiry(entity.0, expiry, command)?.is_none())
+    }
+
+    /// Calls count only for a while after the expiry, because each result may lead to another call.
+    fn ask_before_expiry(
+        &mut self,
+        key: &EntityKey,
+        expiry: Timestamp,
+        command: &Command,
+    ) -> Result<Option<Objection>, Stop> {
+        if command.facts().held().contains(key) && self.present_micros < (expiry + HOLD_MAX).as_micros() {
+            return Ok(Some(family::awaits_result().into()));
+        }
+        self.ask_below(key, command, None)
     }
 }
 
-/// The fate of a command that has met these expired entities. They are deleted first, once it has asked all their guards.
+/// The fate of a command that has met these expired entities. They are deleted first, unless calls hold them back.
 pub(super) fn fate_after(expired: Vec<(EntityKey, Version)>, command: &Command, basis: &Basis) -> Undecided {
-    match guards::check_callers(basis, expired.iter().map(|(key, _)| key), command) {
+    match waiting::check_held(basis, expired.iter().map(|(key, _)| key), command) {
         Err(lacking) => lacking,
         Ok(()) if expired.iter().any(|it| command.facts().has_met_expired(it)) => Undecided::Delayed(NOT_DELETED),
         Ok(()) => Undecided::Lacks(Fact::Expired(expired)),
@@ -129,21 +146,17 @@ fn heeds_expiry(command: &Command) -> bool {
 }
 
 /// An entity whose expiry is unknown must not pass as alive. It can only be removed, by a caller who needs no rule for that.
-fn is_overdue(
-    (key, kind, view): (&EntityKey, &dyn Kind, &View),
-    command: &Command,
-    present_micros: u64,
-) -> Result<bool, Stop> {
+fn expiry_of((key, kind, view): (&EntityKey, &dyn Kind, &View), command: &Command) -> Result<Option<Timestamp>, Stop> {
     let may_stay_unknown = !command.is_run() && !command.needs_rule();
     match kind.script() {
-        _ if !view.exists() || (may_stay_unknown && command.facts().is_unmigrated(key)) => Ok(false),
-        _ if !may_expire(kind) => Ok(false),
+        _ if !view.exists() || (may_stay_unknown && command.facts().is_unmigrated(key)) => Ok(None),
+        _ if !may_expire(kind) => Ok(None),
         Some(script) if Step::of(script, &view.state) == Step::Replay => {
             Err(if may_stay_unknown { Stop::GuardOutdated(key.clone()) } else { Stop::Outdated(key.clone()) })
         }
         _ => match running::within(key, || kind.expires_at(&view.state)) {
-            Err(_) if may_stay_unknown => Ok(false),
-            expiry => Ok(expiry?.is_some_and(|at| at.as_micros() <= present_micros)),
+            Err(_) if may_stay_unknown => Ok(None),
+            expiry => Ok(expiry?),
         },
     }
 }

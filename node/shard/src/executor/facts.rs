@@ -9,16 +9,18 @@ use berth_shared::key::EntityKey;
 pub(super) enum Fact {
     /// The state of a deleted entity before the tombstone with this version.
     LastState(EntityKey, Version, LastState),
-    /// The entities with pending calls that the command would remove.
-    Waiting(Vec<EntityKey>),
+    /// The command would erase this entity, which waits for the result of a call.
+    Waiting(EntityKey),
+    /// The surveys of the entities that the command would remove have advanced.
+    Surveyed,
     /// The migration of this entity has failed. It is deleted without one, unless it has a guard, which cannot answer.
     Unmigrated(EntityKey),
     /// The command is decided in a job, although it runs no script.
     NeedsJob,
     /// These entities have expired at these versions, and their deletions go before the command.
     Expired(Vec<(EntityKey, Version)>),
-    /// These entities wait for calls, and the command has met their expiry or that of an ancestor. It adds to earlier ones.
-    Callers(Vec<EntityKey>),
+    /// These entities are overdue, but they or their descendants wait for the results of calls.
+    Held(Vec<EntityKey>),
     /// The tombstone with this version.
     Tombstone(EntityKey, Version, Tombstone),
 }
@@ -47,16 +49,19 @@ impl Facts {
         found.unwrap_or(LastState::NotLoaded)
     }
 
-    pub(super) fn waiting(&self) -> &[EntityKey] {
+    pub(super) fn is_waiting(&self, entity: &EntityKey) -> bool {
+        self.0.iter().any(|fact| matches!(fact, Fact::Waiting(key) if key == entity))
+    }
+
+    pub(super) fn held(&self) -> &[EntityKey] {
         let found =
-            self.0.iter().rev().find_map(|fact| if let Fact::Waiting(keys) = fact { Some(&keys[..]) } else { None });
+            self.0.iter().rev().find_map(|fact| if let Fact::Held(keys) = fact { Some(&keys[..]) } else { None });
         found.unwrap_or_default()
     }
 
-    /// The known callers among this entity and its descendants.
-    pub(super) fn callers_from<'a>(&'a self, entity: &'a EntityKey) -> impl Iterator<Item = &'a EntityKey> {
-        let all = self.0.iter().filter_map(|fact| if let Fact::Callers(keys) = fact { Some(keys) } else { None });
-        all.flatten().filter(move |caller| caller.lineage().any(|member| member == *entity))
+    /// The number of times that the command has waited for surveys.
+    pub(super) fn surveys(&self) -> usize {
+        self.0.iter().filter(|fact| matches!(fact, Fact::Surveyed)).count()
     }
 
     pub(super) fn tombstone(&self, entity: &EntityKey, version: Version) -> Option<Tombstone> {

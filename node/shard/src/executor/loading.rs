@@ -216,7 +216,7 @@ pub(super) struct Loaded {
     pub(super) deletions: HashMap<EntityKey, Deletions>,
     /// The rows of the commands' senders. Each is current unless a record of its sender is under way.
     pub(super) sequences: HashMap<Bytes, Option<Bytes>>,
-    /// The time until which this round may wait for last states, once it has needed one.
+    /// The time until which this round may wait for last states and surveys, once it has needed one.
     pub(super) waits_until: Option<BootInstant>,
 }
 

@@ -50,6 +50,7 @@ impl Executor {
             self.basis.speculation.queried.clear();
         }
         self.last_states.expire();
+        self.basis.surveys.follow(term, &self.basis.families.registry, self.basis.seams.clock.now());
 
         let (count, began) = (self.queue.len().min(BATCH_RECORDS_MAX), self.basis.seams.clock.now());
         let loading = self.loader.load(&mut self.queue, count, &mut self.basis.speculation, &self.basis.families);
@@ -155,6 +156,11 @@ impl Executor {
                     let registry = &self.basis.families.registry;
                     let fetch = self.last_states.fetch(registry, key, tombstone, is_for_rules, &mut round.loaded);
                     let fate = Box::pin(fetch).await;
+                    self.conclude_next(fate, began, round);
+                }
+                Missing::Surveys(entities) => {
+                    self.basis.surveys.start(&entities, shard, &self.basis.speculation);
+                    let fate = Box::pin(self.basis.surveys.finish(&entities, shard, &mut round.loaded)).await;
                     self.conclude_next(fate, began, round);
                 }
                 Missing::Tombstone(key, version) => {

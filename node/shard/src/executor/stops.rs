@@ -25,9 +25,6 @@ const UNMIGRATED: &str = "the migration of an ancestor or another relative has f
 const SWEEPING: &str = "the entity is being erased, and its id can be used again once its children are gone; nothing was written, \
                         so try again";
 
-const TOO_MANY_WAITING: &str = "too many of the entities that this would remove wait for the results of calls, and nothing was \
-                                written; try again later, or have an admin send DELETE with force=true";
-
 const BUILDING: &str =
     "the command queries its family, whose entities are being migrated or indexed, and nothing was written; try again";
 
@@ -79,13 +76,9 @@ pub(super) fn fate_of(
         Stop::Unmigrated(_) => Undecided::Unmigrated(UNMIGRATED),
         Stop::Sweeping if command.internal.is_some() => Undecided::Delayed(SWEEPING),
         Stop::Sweeping => Undecided::Penalized(SWEEPING),
-        Stop::TooManyWaiting => Undecided::Penalized(TOO_MANY_WAITING),
         Stop::Guarded => {
             let to = command.key.as_str();
-            tracing::warn!(
-                to,
-                "a message is parked, because it would remove an entity that waits for a call and is not deletable"
-            );
+            tracing::warn!(to, "a message is parked, because it would remove an entity that is not deletable");
             Undecided::Failed(Code::Unavailable, "an entity that it would remove is not deletable")
         }
         Stop::Waits => effects::ring_again(&basis.shard, command),

@@ -58,6 +58,8 @@ pub(super) enum Missing {
     },
     /// The applied tombstone with this version.
     Tombstone(EntityKey, Version),
+    /// The answers of the guards below these entities.
+    Surveys(Vec<EntityKey>),
 }
 
 /// The reason why a command has no verdict.
@@ -87,8 +89,6 @@ pub(super) enum Stop {
     Expired(Vec<(EntityKey, Version)>),
     /// A guard objects to a removal, and the command's sender would not learn that.
     Guarded,
-    /// More entities wait for calls than one group can ask.
-    TooManyWaiting,
     /// The `migrate` of a relative has failed.
     Unmigrated(erased::Error),
     /// The command is a timer that changes nothing, perhaps because of a relative.

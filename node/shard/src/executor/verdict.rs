@@ -167,6 +167,21 @@ pub(super) struct Relative {
     pub(super) timers: Option<Timers>,
 }
 
+/// An entity that a decision changes.
+#[derive(Clone, Copy)]
+pub(super) struct Change<'a> {
+    pub(super) key: &'a EntityKey,
+    pub(super) kind: &'a dyn Kind,
+    pub(super) before: &'a View,
+    pub(super) verdict: &'a Verdict,
+}
+
+impl Change<'_> {
+    pub(super) fn removes(&self) -> bool {
+        self.verdict.deleted && self.before.life == Life::Exists
+    }
+}
+
 /// The times of an entity's timer before and after a decision with events.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Timers {

@@ -1,5 +1,5 @@
 //! Keeps reads from returning an entity whose expiry has come. A read never calls it deleted by its own clock, because the next
-//! owner's clock may be behind. It has the owner delete the entity, and reads again. If a guard holds the expiry back, it returns the
+//! owner's clock may be behind. It has the owner delete the entity, and reads again. If the expiry is held back, it returns the
 //! entity as usual.
 
 use std::fmt;
@@ -32,7 +32,7 @@ pub(crate) trait Expirer: fmt::Debug + Send + Sync {
 pub(crate) enum Expiring {
     /// The deletion is applied, or the entity has not expired.
     Done,
-    /// A guard keeps the entity, because it or a descendant waits for a call.
+    /// The entity or a descendant waits for a call, or a descendant is not deletable.
     HeldBack,
     Failed,
 }

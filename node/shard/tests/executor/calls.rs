@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use berth_node_entity::call::{Content, Received};
+use berth_node_entity::family::HOLD_MAX;
 use berth_node_entity::{Call, CallResult, Context, Decision, Entity, Registry};
 use berth_node_shard::messaging::agenda::{Request, Rows};
 use berth_node_shard::messaging::calls::{
@@ -148,8 +149,35 @@ async fn deletions_see_calls_in_flight() {
         let mut answers = stage.send_all([ask("pay"), ask("leave"), removal, ask("pay")]).await;
         pass(&stage, SECONDS).await;
         assert_eq!(answers.remove(1).unwrap(), Answered::rejected("not-deletable"));
-        assert_eq!((requests(), results(&stage).await), (sent, "1".to_owned()));
+        assert_eq!((requests(), results(&stage).await), (sent, sent.to_string()));
         let rows = stage.shard.agenda(Rows::under(RowSort::Call), 9).await.unwrap();
         assert_eq!(rows, []);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deletion_waits_for_the_result_in_flight() {
+    let (stage, _requests) = stage().await;
+    stage.send(ask("pay")).await;
+    stage.apply_next().await;
+    stage.settle().await;
+    assert_eq!(stage.group.held(), 1, "the result is in flight");
+
+    let deletion = stage.send(Ask::delete("payer", "a")).await;
+    pass(&stage, SECONDS).await;
+    assert_eq!(deletion.unwrap().version(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_holds_a_deletion_for_a_day() {
+    // No relay runs, so the call never ends.
+    let stage =
+        Stage::leading_with(Options { registry: Registry::new().add(Payer).unwrap(), ..Options::default() }).await;
+    stage.run(ask("pay")).await;
+    for (time, is_refused) in [(HOLD_MAX.saturating_sub(SECONDS), true), (2 * SECONDS, false)] {
+        tokio::time::advance(time).await;
+        let answer = stage.send(Ask::delete("payer", "a")).await;
+        stage.apply_all().await;
+        assert_eq!(answer.unwrap() == Answered::rejected("not-deletable"), is_refused);
     }
 }

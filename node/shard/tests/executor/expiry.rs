@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_node_entity::testing::Scenario;
-use berth_node_entity::{Call, Context, Decision, Due, Entity, Registry, Timestamp};
+use berth_node_entity::{Call, CallResult, Context, Decision, Due, Entity, Registry, Timestamp};
 use berth_node_shard::messaging::agenda::{Rows, calls_of};
 use berth_node_shard::reads::reader::Error;
 use berth_node_storage::record::AgendaChange;
@@ -21,13 +21,14 @@ use crate::timers::{Nowhere, pass};
 const SECOND: Duration = Duration::from_secs(1);
 const KINDS: [&str; 3] = ["token", "room", "room.guest"];
 
-/// One of [`KINDS`]. Its guard always objects, and its timer is due a second before it expires.
+/// One of [`KINDS`]. Its guard objects unless it is a guest, and its timer is due a second before it expires.
 struct Lease<const PLACE: usize>;
 
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 struct State {
     until: Option<Timestamp>,
     is_reminded: bool,
+    owes: bool,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -39,8 +40,13 @@ enum Command {
     },
     HoldInWrongUnit,
     Remind,
-    /// Makes a call without an answering command.
     Notify,
+    Notified {
+        #[expect(dead_code, reason = "no test lets the call end like this")]
+        result: CallResult,
+    },
+    /// Takes on a debt, or settles it.
+    Owe,
     /// Replies whether the guest exists.
     Look,
 }
@@ -50,11 +56,13 @@ enum Command {
 enum Event {
     Held { until: Timestamp },
     Reminded,
+    Owed,
 }
 
 impl<const PLACE: usize> Entity for Lease<PLACE> {
     const KIND: &'static str = KINDS[PLACE];
     const ENDPOINTS: &'static [&'static str] = &["desk"];
+    const INTERNAL: &'static [&'static str] = &["notified"];
     type State = State;
     type Command = Command;
     type Event = Event;
@@ -71,8 +79,12 @@ impl<const PLACE: usize> Entity for Lease<PLACE> {
             Command::Hold { seconds } => Event::Held { until: context.now + SECOND * *seconds },
             Command::HoldInWrongUnit => Event::Held { until: Timestamp::from_micros(context.now.as_micros() / 1000) },
             Command::Remind if context.key.id() == "deaf" => return Ok(Decision::no_change().reply(false)),
-            Command::Remind => Event::Reminded,
-            Command::Notify => return Ok(Decision::event(Event::Reminded).reply(true).call(Call::get("desk", ""))),
+            Command::Remind | Command::Notified { .. } => Event::Reminded,
+            Command::Notify => {
+                let call = Call::get("desk", "").answer("notified", json!({}));
+                return Ok(Decision::event(Event::Reminded).reply(true).call(call));
+            }
+            Command::Owe => Event::Owed,
             Command::Look => return Ok(Decision::no_change().reply(context.read::<Lease<2>>("a/ann").is_some())),
         };
         Ok(Decision::event(event).reply(state.until.is_some()))
@@ -82,6 +94,7 @@ impl<const PLACE: usize> Entity for Lease<PLACE> {
         match event {
             Event::Held { until } => state.until = Some(*until),
             Event::Reminded => state.is_reminded = true,
+            Event::Owed => state.owes = !state.owes,
         }
     }
 
@@ -93,8 +106,8 @@ impl<const PLACE: usize> Entity for Lease<PLACE> {
         state.until
     }
 
-    fn deletable(_: &State) -> bool {
-        false
+    fn deletable(state: &State) -> bool {
+        PLACE == 2 && !state.owes
     }
 }
 
@@ -205,6 +218,26 @@ async fn timers_delete_after_the_last_call() {
     // The call ends without an event.
     let key = stage.shard.machine().agenda.calls.under(&calls_of(&guest)).next().unwrap().clone();
     let _done = stage.internal().change(vec![AgendaChange { key, row: None }], 0);
+    pass(&stage, SECOND * 60).await;
+    assert!(is_deleted());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_expiry_behind_a_guard_is_reported() {
+    let stage = stage().await;
+    stage.run_background(Arc::new(Nowhere));
+    hold(&stage, "room", "a", 2).await;
+    hold(&stage, "room.guest", "a/ann", 600).await;
+    stage.run(Ask::new("room.guest", "a/ann", "owe", "{}")).await;
+    let room = EntityKey::new("room", "a").unwrap();
+    let is_deleted = || stage.shard.machine().entities.peek(&room).unwrap().deleted;
+
+    pass(&stage, SECOND * 70).await;
+    let (read, ()) = join(stage.read("room", "a"), pass(&stage, SECOND)).await;
+    assert!(read.is_ok() && !is_deleted(), "{read:?}");
+    assert_eq!(stage.shard.setbacks.failed_timers.get().unwrap().1, "room");
+
+    stage.run(Ask::new("room.guest", "a/ann", "owe", "{}")).await.version();
     pass(&stage, SECOND * 60).await;
     assert!(is_deleted());
 }

@@ -184,7 +184,7 @@ async fn history(stage: &Stage, id: &str) -> Vec<&'static str> {
 /// More than two steps of a sweep.
 const TASKS: usize = 150;
 
-/// Shards with their relays, and a team that moves to shard 2 at the first split. It has a note and [`TASKS`] locked tasks. Another
+/// Shards with their relays, and a team that moves to shard 2 at the first split. It has a note and [`TASKS`] tasks. Another
 /// team's id begins with the same letters.
 async fn with_team() -> (Cluster, String) {
     let mut cluster = Cluster::default();
@@ -197,7 +197,7 @@ async fn with_team() -> (Cluster, String) {
     stage.run(act(&team, WITH_CHILDREN)).await;
     stage.run(act(&format!("{team}x"), WITH_CHILDREN)).await;
     let tasks: Vec<_> = (0..TASKS).map(|n| format!("{team}/{n}")).collect();
-    stage.send_all(tasks.iter().map(|id| act(id, r#"{"deeds":[{"lock":true}]}"#))).await;
+    stage.send_all(tasks.iter().map(|id| act(id, r#"{"deeds":[{"lock":false}]}"#))).await;
     stage.apply_all().await;
     (cluster, team)
 }

@@ -46,6 +46,9 @@ enum Command {
         result: CallResult,
     },
     Post,
+    /// Makes the guard object, without a call.
+    Owe,
+    Settle,
     Notify,
     Close,
     /// Only erases, and only an entity that was opened.
@@ -101,6 +104,8 @@ impl<const DEPTH: usize> Entity for Level<DEPTH> {
                 set(State { is_charging: false, ..state })
             }
             Command::Post => set(State { posted: state.posted + 1, ..state }),
+            Command::Owe => set(State { is_charging: true, ..state }),
+            Command::Settle => set(State { is_charging: false, ..state }),
             Command::Notify => set(state).call(Call::get("pay", "/notice")),
             Command::Close => Decision::no_change().delete(),
             Command::Forget => Decision::no_change().erase(),
@@ -219,7 +224,7 @@ async fn an_entitys_own_rejection_ends_its_result() {
     stage.send_all([ask("c/p/i", "lock"), ask("c/p/i", "pay")]).await;
     pass(&stage, SECONDS).await;
     assert_eq!((parked(&stage), requests()), (0, 1));
-    assert_eq!(stage.run(ask("c/p", "close")).await.version(), 2, "a guard without a call is not asked");
+    assert_eq!(stage.run(ask("c/p/i", "close")).await.version(), 4, "nothing waits any more");
 }
 
 #[tokio::test(start_paused = true)]
@@ -243,16 +248,43 @@ async fn a_charging_invoice_stops_every_removal_above_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn more_waiting_descendants_than_a_group_delay_a_removal() {
-    for (count, is_deleted) in [(ENTITIES_MAX - 2, true), (ENTITIES_MAX - 1, false)] {
-        let (stage, ids) = (clinic().await, (0..count).map(|n| format!("c/p/{n}")).collect::<Vec<_>>());
-        stage.send_all(ids.iter().map(|id| ask(id, "notify"))).await;
-        stage.apply_all().await;
-        match stage.run(Ask::delete(KINDS[1], "c/p")).await {
-            answer if is_deleted => assert_eq!(answer.version(), 2),
-            answer => assert_eq!(answer, Answered::refused(Code::Unavailable)),
+async fn one_debt_among_many_stops_every_removal_above_it() {
+    let by_run = Ask::new("clinic", "c", "run", r#"{"id":"c/p","command":"close"}"#);
+    for removal in [Ask::delete(KINDS[0], "c"), ask("c", "?erase"), ask("c/p", "close"), ask("c", "forget"), by_run] {
+        let stage = clinic().await;
+        let ids: Vec<_> = (0..2 * ENTITIES_MAX).map(|number| format!("c/p/{number}")).collect();
+        for some in ids.chunks(64) {
+            stage.send_all(some.iter().map(|id| ask(id, "notify"))).await;
+            stage.apply_all().await;
         }
+
+        // The second debt is on a page that the survey has passed already.
+        for (debtor, settled) in [("c/p/i", "c/p/7"), ("c/p/0", "c/p/i")] {
+            stage.run(ask(debtor, "owe")).await.version();
+            stage.run(ask(settled, "settle")).await.version();
+            assert_eq!(stage.run(removal.clone()).await, Answered::rejected("not-deletable"), "{debtor}");
+        }
+        stage.run(ask("c/p/0", "settle")).await.version();
+        assert!(matches!(stage.run(removal).await, Answered::Executed { .. }));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn removals_rest_on_debts_in_flight() {
+    let stage = clinic().await;
+    let mut answers = stage.send_all([ask("c/p/i", "owe"), Ask::delete(KINDS[0], "c")]).await;
+    stage.apply_all().await;
+    assert_eq!(answers.remove(1).unwrap(), Answered::rejected("not-deletable"));
+
+    stage.send_all([ask("c/p/i", "settle"), Ask::delete(KINDS[0], "c")]).await;
+    let mut records = Vec::new();
+    while stage.group.held() > 0 {
+        let held = stage.take();
+        records.extend(held.batch.records().iter().map(|it| (it.key.id().to_owned(), it.is_joined)));
+        stage.apply_held_in(TERM, held).await;
+        stage.settle().await;
+    }
+    assert!(records.contains(&("c/p/i".to_owned(), true)), "{records:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -391,6 +423,13 @@ fn a_world_parks_results_and_asks_waiting_descendants() {
     let world = world.when(PATIENT, "close", json!({})).then_rejected("not-deletable");
     let world = world.when("clinic/c", "unlock", json!({})).when_deleted(PATIENT).then_accepted();
     assert_eq!(world.entities().get::<Level<0>>("c").unwrap().posted, 1);
+}
+
+#[test]
+fn a_world_asks_the_guards_of_all_descendants() {
+    let world = world().when(INVOICE, "owe", json!({})).when_deleted("clinic/c").then_rejected("not-deletable");
+    let world = world.when(PATIENT, "forget", json!({})).then_rejected("not-deletable");
+    world.when(INVOICE, "settle", json!({})).when_deleted("clinic/c").then_accepted();
 }
 
 #[test]

@@ -10,7 +10,7 @@ async fn results_never_reach_a_successor() {
     shop.call("pending", json!({ "path": "/flaky" })).await;
     shop.pass(1).await;
     for id in ["parked", "pending"] {
-        shop.delete(id).await;
+        shop.delete(&format!("{id}?force=true")).await;
         shop.run(id, "touch", json!({})).await;
     }
     shop.is_broken.store(false, Ordering::Relaxed);
@@ -47,8 +47,13 @@ async fn dropped_results_name_their_entities() {
     }
     shop.pass(1).await;
 
-    for id in ["answered", "parked-deleted", "parked-erased?erase=true", "pending-deleted", "pending-erased?erase=true"]
-    {
+    for id in [
+        "answered",
+        "parked-deleted?force=true",
+        "parked-erased?erase=true",
+        "pending-deleted?force=true",
+        "pending-erased?erase=true",
+    ] {
         shop.delete(id).await;
     }
     shop.pass(20).await;
@@ -65,11 +70,13 @@ async fn dropped_results_name_their_entities() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn self_deletion_waits_for_calls() {
+async fn deletions_wait_for_calls() {
     let shop = Shop::start(1, |_| {}).await;
     shop.call("a", json!({ "path": "/slow/5" })).await;
-    let refused = shop.send("a", "leave", json!({})).await;
-    assert!(refused.status == 422 && refused.text().contains("not-deletable"), "{refused:?}");
+    let by_client = shop.cluster.ask("DELETE", "/v1/entities/order/a", &[], "").await;
+    for refused in [by_client, shop.send("a", "leave", json!({})).await] {
+        assert!(refused.status == 422 && refused.text().contains("not-deletable"), "{refused:?}");
+    }
     shop.pass(6).await;
     shop.run("a", "leave", json!({})).await;
 }

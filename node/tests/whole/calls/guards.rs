@@ -129,8 +129,23 @@ async fn a_purge_of_a_deleted_account_learns_why_it_fails() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_force_removes_the_bank_of_a_funded_account() {
+    for release in MIGRATIONS.into_iter().chain([""]) {
+        let bank = Bank::start(GUARD).await;
+        for number in 0..70 {
+            bank.run(&format!("bank.account/b/{number}/set"), json!({ "cents": 0 })).await;
+        }
+        bank.run("bank.account/b/9/set", json!({ "cents": 13 })).await;
+        bank.deploy(&format!("{GUARD} {release}")).await;
+        for (query, status) in [("", 422), ("?erase=true", 422), ("?force=true", 204)] {
+            assert_eq!(bank.delete(&format!("bank/b{query}")).await, status, "{query} after {release}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_deletion_sees_a_call_of_the_same_job() {
-    let bank = Bank::start(GUARD).await;
+    let bank = Bank::start("").await;
     Provider::start(&bank.0.seams).await;
     let ((), status) = join(bank.run("bank.account/b/1/pay", json!({})), bank.delete("bank/b")).await;
     assert_eq!(status, 422);

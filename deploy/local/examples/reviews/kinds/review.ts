@@ -45,7 +45,4 @@ export default kind({
     blocked: (state) => ({ ...state, status: "blocked" }),
     unchecked: (state) => ({ ...state, status: "unchecked" }),
   },
-
-  // Otherwise a late verdict could publish the next review with this id.
-  deletable: ({ status }) => status !== "checking",
 });

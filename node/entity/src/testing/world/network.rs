@@ -217,13 +217,13 @@ impl Network {
     ) -> Result<(), Stop> {
         let runner = self.runner(key)?;
         let place = runner.call_place(answer, skipped)?;
-        let (deadline, call) = runner.calls.remove(place);
+        let pending = runner.calls.remove(place);
         // The entity still waits when `decide` looks for expiries.
-        runner.runs_result = call.answer.is_some();
+        runner.running_result = pending.call.answer.is_some().then_some(pending.made);
         if !matches!(result, CallResult::Response { .. }) {
-            self.now = self.now.max(deadline);
+            self.now = self.now.max(pending.deadline());
         }
-        let ((), effects) = self.decide(key, |runner, effects| runner.answer_call(call, result, order, effects))?;
+        let ((), effects) = self.decide(key, |runner, effects| runner.answer_call(pending, result, order, effects))?;
         self.conclude(key, effects)
     }
 
@@ -299,7 +299,7 @@ impl Network {
         let mut runner = self.entities.runners.remove(key).expect("it has just been added");
         (runner.now, runner.is_in_world, runner.relatives) = (now, true, std::mem::take(&mut self.entities.runners));
         // Nobody learns when a call without an answering command ends, so it may take all its time.
-        runner.calls.retain(|(deadline, call)| call.answer.is_some() || *deadline >= now);
+        runner.calls.retain(|it| it.call.answer.is_some() || it.deadline() >= now);
         let version = runner.version;
         let result = runner.expire_overdue(&mut effects).and_then(|_| action(&mut runner, &mut effects));
         if runner.version > version || !effects.relatives.is_empty() {

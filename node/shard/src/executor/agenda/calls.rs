@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use berth_node_entity::family::Life;
+use berth_node_entity::erased::Rejected;
+use berth_node_entity::family::{self, Life};
 use berth_node_entity::{Call, call};
 use berth_node_storage::record::{AgendaChange, Status};
 use berth_shared::key::EntityKey;
@@ -13,6 +14,7 @@ use berth_shared::problem::Code;
 
 use crate::executor::basis::Basis;
 use crate::executor::command::{Action, Command};
+use crate::executor::family::waiting::{Wait, own_wait};
 use crate::executor::internal_command::InternalCommand;
 use crate::executor::undecided::Undecided;
 use crate::executor::verdict::{Verdict, View};
@@ -39,11 +41,9 @@ pub(in crate::executor) fn check_calls(
         verdict.calls.clear();
     }
 
-    let (reason, detail) = match call::refuse_invalid(&verdict.calls) {
-        Some(rejected) => (rejected.reason, rejected.detail),
-        None if deletes_itself && awaits_call(basis, command, verdict) => {
-            ("not-deletable", call::PENDING_AT_DELETION.to_owned())
-        }
+    let Rejected { reason, detail } = match call::refuse_invalid(&verdict.calls) {
+        Some(rejected) => rejected,
+        None if deletes_itself && awaits_call(basis, command, verdict) => family::awaits_result(),
         None => return Ok(()),
     };
 
@@ -206,15 +206,15 @@ fn report_dropped(basis: &Basis, call: &Envelope, cause: &str) {
 /// True if this decision waits for a call, or leaves one pending besides that which is being answered. An erasure cancels those,
 /// once the [guard](crate::executor::family::guards) has agreed.
 fn awaits_call(basis: &Basis, command: &Command, verdict: &Verdict) -> bool {
-    let (keys, answered) = (call_keys(basis, &command.key, usize::MAX), command.settles());
-    let others = keys.iter().filter(|key| Some(*key) != answered).filter_map(|key| CallKey::read(key));
+    // Two parked results that both delete would wait for each other.
+    let counts = |key: &Bytes| Some(key) != command.settles() && !(is_result(command) && agenda::is_parked(key));
     verdict.calls.iter().any(|call| call.answer.is_some())
-        || (!verdict.erases() && others.into_iter().any(|call| Removal::since(call.made_micros, keys.iter()).is_none()))
+        || (!verdict.erases() && own_wait(basis, &command.key, &counts) == Wait::Pending)
 }
 
 /// The keys of an entity in the lane of calls, once everything in flight is applied: all removals, and of its applied calls the
 /// first `calls_max`.
-pub(in crate::executor) fn call_keys(basis: &Basis, entity: &EntityKey, calls_max: usize) -> BTreeSet<Bytes> {
+fn call_keys(basis: &Basis, entity: &EntityKey, calls_max: usize) -> BTreeSet<Bytes> {
     let (prefix, machine) = (calls_of(entity), basis.shard.machine());
     let kept = || machine.agenda.calls.under(&prefix).filter(|key| basis.speculation.has_row(key) != Some(false));
     let is_removal = |key: &&Bytes| Removal::read(key).is_some();

@@ -98,10 +98,10 @@ impl Effects<'_> {
         if !verdict.events.is_empty() {
             rows.extend(claim_mark(&basis.shard, command.kind.name()));
             rows.extend(calls::removal_rows(basis, &command.key, verdict, time_micros));
-            move_timers(&basis.shard, timers()?, command, cause.is_timer(), basis.present(time_micros), &mut rows);
+            move_timers(basis, timers()?, command, cause.is_timer(), basis.present(time_micros), &mut rows);
             announce_release(basis, &*command.kind, &mut rows);
         } else if command.is_timer() {
-            rows.extend(kept_expiry(&basis.shard, timers()?.expiry.before, command));
+            rows.extend(kept_expiry(basis, timers()?.expiry.before, command));
         }
 
         rows.extend(command.sequence_row(&verdict.outcome, version));
@@ -244,7 +244,7 @@ fn announce_release(basis: &Basis, kind: &dyn erased::Kind, rows: &mut Vec<Agend
 
 /// Gives a timer the command for which its entity is due now, or corrects its row.
 pub(in crate::executor) fn wake(
-    shard: &Shard,
+    basis: &Basis,
     view: &View,
     command: &mut Command,
     time_micros: u64,
@@ -255,19 +255,19 @@ pub(in crate::executor) fn wake(
         Undecided::Failed(Code::Internal, "it cannot say when it is due")
     })?;
     let expiry = view.exists().then(|| command.kind.expires_at(&view.state).ok()).flatten().flatten();
-    ring(shard, due, expiry, command, time_micros)
+    ring(basis, due, expiry, command, time_micros)
 }
 
 /// The second half of [`wake`], which runs none of the kind's code.
 pub(in crate::executor) fn ring(
-    shard: &Shard,
+    basis: &Basis,
     due: Option<(Timestamp, erased::Command)>,
     expiry: Option<Timestamp>,
     command: &mut Command,
     time_micros: u64,
 ) -> Result<(), Undecided> {
     // Both clocks must agree: a message may have put the shard's time ahead, and the wall clock may have jumped.
-    let wall_micros = shard.seams.clock.wall_micros();
+    let wall_micros = basis.seams.clock.wall_micros();
     let due = due.map(|(at, run)| (if planted::is(Bug::RingAtOnce) { 0 } else { at.as_micros() }, run));
     let next_micros = match due {
         Some((at, _)) if at > wall_micros => Some(at),
@@ -280,30 +280,41 @@ pub(in crate::executor) fn ring(
     };
 
     let mut rows = command.settled_with(next_micros.map(|at| timer(at, &command.key)));
-    rows.extend(kept_expiry(shard, expiry, command));
+    rows.extend(kept_expiry(basis, expiry, command));
     Err(Undecided::Rows(rows))
 }
 
 /// The row of an expiry that has not come, or is held back. A timer without events writes it again, because it may be the one that
 /// has rung.
-fn kept_expiry(shard: &Shard, expiry: Option<Timestamp>, command: &Command) -> Option<AgendaChange> {
-    let (at, wall_micros, key) = (expiry?.as_micros(), shard.seams.clock.wall_micros(), &command.key);
-    Some(match at {
-        _ if at > wall_micros => timer(at, key),
-        // The calls may end without an event of this entity.
-        _ if may_be_held(command) => agenda::put_off(wall_micros, WAITING_TIMER_MICROS, key),
-        _ => timer(wall_micros + CALLS_MICROS_MIN, key),
-    })
+fn kept_expiry(basis: &Basis, expiry: Option<Timestamp>, command: &Command) -> Option<AgendaChange> {
+    let at = expiry?.as_micros();
+    let wall_micros = basis.seams.clock.wall_micros();
+    let key = &command.key;
+    if at > wall_micros {
+        return Some(timer(at, key));
+    }
+    if !may_be_held(basis, command) {
+        return Some(timer(wall_micros + CALLS_MICROS_MIN, key));
+    }
+
+    // Calls end by themselves, but a guard may object for ever.
+    if let Some(objector) = basis.surveys.objector(key).filter(|_| !command.facts().held().contains(key)) {
+        basis.shard.setbacks.failed_timers.note(key.kind(), basis.seams.clock.now());
+        let by = objector.as_str();
+        tracing::warn!(entity = key.as_str(), by, "an expiry is held back, because a descendant is not deletable");
+    }
+    // The obstacle may pass without an event of this entity.
+    Some(agenda::put_off(wall_micros, WAITING_TIMER_MICROS, key))
 }
 
-/// True if the command has found its entity's expiry overdue while a call is pending.
-fn may_be_held(command: &Command) -> bool {
-    command.facts().callers_from(&command.key).next().is_some()
+/// True if a call or a descendant's guard may be holding back the expiry of the command's entity.
+fn may_be_held(basis: &Basis, command: &Command) -> bool {
+    command.facts().held().contains(&command.key) || !basis.surveys.suspects(&command.key).is_empty()
 }
 
 /// Adds the rows for the timer and the expiry of an entity that has changed.
 fn move_timers(
-    shard: &Shard,
+    basis: &Basis,
     timers: Timers,
     command: &Command,
     has_rung: bool,
@@ -311,12 +322,12 @@ fn move_timers(
     rows: &mut Vec<AgendaChange>,
 ) {
     if let Some(at) = timers.after.map(Timestamp::as_micros).filter(|at| has_rung && *at <= now) {
-        let mut earliest = shard.setbacks.overdue_micros.lock();
+        let mut earliest = basis.shard.setbacks.overdue_micros.lock();
         *earliest = Some(earliest.map_or(at, |earliest| earliest.min(at)));
     }
 
     let is_mistaken = timers.after.is_some_and(|at| at.as_micros() > AT_ONCE_MICROS_MAX && !at.is_plausible());
-    if is_mistaken && shard.setbacks.early_timers.lock().insert(command.kind.name()) {
+    if is_mistaken && basis.shard.setbacks.early_timers.lock().insert(command.kind.name()) {
         tracing::warn!(
             kind = command.kind.name(),
             "a timer rings at once, because its time looks like seconds or like a duration; due counts from 1970, in \
@@ -330,7 +341,7 @@ fn move_timers(
     rows.extend(outdated.map(|at| AgendaChange { key: agenda::timer(at.as_micros(), key), row: None }));
     move_timer(timers, key, has_rung, now, rows);
     // The row of an expiry that is held back runs the timer too, so it must not speed up a loop.
-    let earliest = if has_rung && may_be_held(command) { now + CALLS_MICROS_MIN } else { 0 };
+    let earliest = if has_rung && may_be_held(basis, command) { now + CALLS_MICROS_MIN } else { 0 };
     rows.extend(expiry.after.map(|at| timer(at.as_micros().max(earliest), key)));
 }
 

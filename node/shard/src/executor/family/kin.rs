@@ -29,6 +29,9 @@ const RESTARTS_MAX: usize = 8;
 /// Returns an entity of this kind as the next decision must see it; `None` if it is not at hand.
 pub(in crate::executor) type Source<'a> = &'a dyn Fn(&EntityKey, &dyn Kind) -> Option<View>;
 
+/// Returns the descendants of an entity whose guards its [survey](super::surveys) is not sure of.
+pub(in crate::executor) type Suspects<'a> = &'a dyn Fn(&EntityKey) -> Vec<EntityKey>;
+
 /// Says whether an entity has stored descendants; `None` if the store cannot be read. Blocks.
 type Descendants<'a> = &'a dyn Fn(&EntityKey) -> Option<bool>;
 
@@ -36,6 +39,7 @@ type Descendants<'a> = &'a dyn Fn(&EntityKey) -> Option<bool>;
 pub(in crate::executor) struct Kin<'a> {
     pub(super) registry: &'a Registry,
     pub(super) source: Source<'a>,
+    pub(super) suspects: Suspects<'a>,
     has_descendants: Descendants<'a>,
     /// False on the executor's task.
     may_block: bool,
@@ -54,6 +58,7 @@ impl<'a> Kin<'a> {
     pub(in crate::executor) fn new(
         registry: &'a Registry,
         source: Source<'a>,
+        suspects: Suspects<'a>,
         may_block: bool,
         present_micros: u64,
     ) -> Self {
@@ -61,6 +66,7 @@ impl<'a> Kin<'a> {
         Self {
             registry,
             source,
+            suspects,
             has_descendants: &|_| Some(false),
             may_block,
             present_micros,
@@ -73,7 +79,7 @@ impl<'a> Kin<'a> {
 
     /// For a look at the same family on which the command's decision does not rest.
     pub(in crate::executor) fn afresh(&self) -> Self {
-        Self::new(self.registry, self.source, self.may_block, self.present_micros)
+        Self::new(self.registry, self.source, self.suspects, self.may_block, self.present_micros)
     }
 
     /// Only a job needs this, because only script kinds stay in a family once they are removed.
@@ -131,7 +137,7 @@ impl<'a> Kin<'a> {
             Relative { seen: seen.clone(), change, timers: None }
         };
         verdict.relatives = self.seen.iter().map(relative).collect();
-        match self.ask_waiting(view, command, &verdict)? {
+        match self.ask_guards(view, command, &verdict)? {
             Some(_) if command.is_timer() => return Err(Stop::Waits),
             Some(_) if !command.is_heard() => return Err(Stop::Guarded),
             Some(objection) => verdict = objection.into_verdict(view),

@@ -8,7 +8,8 @@
 //!    store, and [`super::queried`] adds the changes that are not applied yet.
 //! 4. [`grouping`] turns the relatives into records, which are applied together or not at all.
 //!
-//! A removal also asks its [`guards`], and may need [`last_states`]. So may [`latecomers`], whose entity has expired.
+//! A removal also asks its [`guards`], with the help of [`surveys`], and is held back by the entities that are [`waiting`] for calls.
+//! It may need [`last_states`]. So may [`latecomers`], whose entity has expired.
 //! [`busy`] reports to operators.
 
 pub mod busy;
@@ -21,3 +22,5 @@ pub(super) mod relatives;
 pub mod revival;
 pub(super) mod scanning;
 pub(super) mod supplying;
+pub(super) mod surveys;
+pub(super) mod waiting;

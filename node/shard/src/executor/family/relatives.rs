@@ -15,7 +15,6 @@ use berth_shared::protocol::query::ELEMENTS_MAX;
 use crate::Shard;
 use crate::executor::basis::Basis;
 use crate::executor::command::Command;
-use crate::executor::families::Families;
 use crate::executor::family::kin::Kin;
 use crate::executor::family::scanning::Scanner;
 use crate::executor::loading::Loaded;
@@ -44,16 +43,14 @@ pub(in crate::executor) struct Relatives {
     ahead: Arc<HashMap<EntityKey, View>>,
     /// By the roots of the job's families that may query.
     overlays: HashMap<EntityKey, Overlay>,
+    /// The suspects of the surveys in the turn's families at its start.
+    suspects: Arc<HashMap<EntityKey, Vec<EntityKey>>>,
 }
 
 impl Relatives {
     /// For a turn whose commands have these entities.
-    pub(in crate::executor) fn new(
-        keys: &[&EntityKey],
-        shard: &Arc<Shard>,
-        families: &Families,
-        speculation: &mut Speculation,
-    ) -> Self {
+    pub(in crate::executor) fn new(keys: &[&EntityKey], basis: &mut Basis) -> Self {
+        let Basis { shard, families, speculation, surveys, .. } = basis;
         let roots: HashSet<_> = keys.iter().copied().filter(|key| families.has(key)).map(EntityKey::root).collect();
         let mut ahead = HashMap::new();
         if !roots.is_empty() && !planted::is(Bug::OmitReadRecord) {
@@ -62,7 +59,9 @@ impl Relatives {
         }
 
         let overlays = overlays_for(keys.iter().copied().filter(|key| families.may_query(key)), &ahead, speculation);
-        Self { registry: families.registry.clone(), shard: shard.clone(), ahead: Arc::new(ahead), overlays }
+        let surveyed = surveys.entities().filter(|key| roots.contains(&key.root()));
+        let suspects = Arc::new(surveyed.map(|key| (key.clone(), surveys.suspects(key))).collect());
+        Self { registry: families.registry.clone(), shard: shard.clone(), ahead: Arc::new(ahead), overlays, suspects }
     }
 
     /// Takes out the part for one job of the turn. No other job has a command of the same families.
@@ -72,7 +71,17 @@ impl Relatives {
             let roots = commands.iter().map(|(command, _)| root_of(&command.key));
             overlays.extend(roots.filter_map(|root| self.overlays.remove_entry(&root)));
         }
-        Self { registry: self.registry.clone(), shard: self.shard.clone(), ahead: self.ahead.clone(), overlays }
+        Self {
+            registry: self.registry.clone(),
+            shard: self.shard.clone(),
+            ahead: self.ahead.clone(),
+            overlays,
+            suspects: self.suspects.clone(),
+        }
+    }
+
+    pub(in crate::executor) fn suspects(&self, key: &EntityKey) -> &[EntityKey] {
+        self.suspects.get(key).map_or(&[], Vec::as_slice)
     }
 
     pub(in crate::executor) fn scanner(&self, key: &EntityKey) -> Option<Scanner<'_>> {
@@ -146,7 +155,8 @@ pub(in crate::executor) fn decide_with_kin(
     loaded: &Loaded,
 ) -> Result<Verdict, Stop> {
     let source = |key: &EntityKey, kind: &dyn Kind| basis.view_of_relative(key, kind, loaded);
-    let mut kin = Kin::new(&basis.families.registry, &source, false, basis.present(time_micros));
+    let suspects = |key: &EntityKey| basis.surveys.suspects(key);
+    let mut kin = Kin::new(&basis.families.registry, &source, &suspects, false, basis.present(time_micros));
     let decided = kin.decide(view, command, time_micros, None);
     kin.unless_expired(decided, command)
 }

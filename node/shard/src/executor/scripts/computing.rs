@@ -25,6 +25,7 @@ use crate::executor::command::{Action, Command};
 use crate::executor::decide::{migrate, with_context};
 use crate::executor::family::kin::Kin;
 use crate::executor::family::relatives::Relatives;
+use crate::executor::family::surveys::is_below;
 use crate::executor::queried::Overlay;
 use crate::executor::scripts::noting::Noter;
 use crate::executor::undecided::Stop;
@@ -160,8 +161,9 @@ impl Job {
         let (Action::Run(own), Some(script)) = (&command.action, command.kind.script()) else { return None };
         let source = |key: &EntityKey, kind: &dyn Kind| self.relative(key, kind);
         let has_descendants = |key: &EntityKey| self.relatives.has_descendants(key);
-        let mut kin =
-            Kin::new(&self.relatives.registry, &source, true, self.present_micros()).with_descendants(&has_descendants);
+        let suspects = |key: &EntityKey| self.suspects(key);
+        let mut kin = Kin::new(&self.relatives.registry, &source, &suspects, true, self.present_micros())
+            .with_descendants(&has_descendants);
         if command.needs_migration(view) || !matches!(kin.refusal(view, command), Ok(None)) {
             return None;
         }
@@ -175,6 +177,13 @@ impl Job {
 
     fn relative(&self, key: &EntityKey, kind: &dyn Kind) -> Option<View> {
         self.changed.get(key).cloned().or_else(|| self.relatives.view(key, kind))
+    }
+
+    /// The job's own changes will be suspects by the time that the executor checks the result.
+    fn suspects(&self, key: &EntityKey) -> Vec<EntityKey> {
+        let mut changed: Vec<_> = self.changed.keys().filter(|it| is_below(it, key)).collect();
+        changed.sort_unstable();
+        self.relatives.suspects(key).iter().chain(changed).cloned().collect()
     }
 
     fn send(&self, requests: &[Request]) -> (Vec<Ran>, Sent) {
@@ -210,8 +219,9 @@ impl Job {
         });
         let source = |key: &EntityKey, kind: &dyn Kind| self.relative(key, kind);
         let has_descendants = |key: &EntityKey| self.relatives.has_descendants(key);
-        let mut kin =
-            Kin::new(&self.relatives.registry, &source, true, self.present_micros()).with_descendants(&has_descendants);
+        let suspects = |key: &EntityKey| self.suspects(key);
+        let mut kin = Kin::new(&self.relatives.registry, &source, &suspects, true, self.present_micros())
+            .with_descendants(&has_descendants);
         kin.scanner = self.relatives.scanner(&command.key);
         let began = self.clock.now();
         let (mut prepared, spent) =

@@ -155,7 +155,7 @@ pub(super) fn start_jobs(basis: &mut Basis, scheduler: &mut ScriptScheduler) {
     for pace in [Pace::Quick, Pace::Slow] {
         while let Some(turn) = scheduler.next_turn(pace) {
             let time_micros = basis.next_time();
-            let mut relatives = Relatives::new(&turn.keys(), &basis.shard, &basis.families, &mut basis.speculation);
+            let mut relatives = Relatives::new(&turn.keys(), basis);
 
             scheduler.run(turn, |commands| {
                 let relatives = relatives.split_off(&commands);

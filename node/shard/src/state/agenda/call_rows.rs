@@ -24,6 +24,8 @@ use super::sending::Sending;
 const CALL_PLACE: u32 = 1 << 31;
 /// Also set there if the call's decision erases its entity.
 const PURGE_PLACE: u32 = 1 << 30;
+/// Also set there if the call has no answering command. Calls of release 0.7.0 and earlier lack it, and count as having one.
+const UNHEARD_PLACE: u32 = 1 << 29;
 /// Sorts marks after the calls of their entity. It is not UTF-8, so no call has such a key.
 const MARK: u8 = 255;
 
@@ -99,6 +101,7 @@ impl Sending<'_> {
         };
         let envelope = self.to_itself(command, to_raw_value(&request).ok()?, place);
         let deadline = call.deadline(Timestamp::from_micros(present_micros)).as_micros();
+        let flags = if call.answer.is_some() { flags } else { flags | UNHEARD_PLACE };
         let number = MessageNumber::new(self.incarnation, self.time_micros, flags | place);
         let key = [
             &calls_of(self.from)[..],
@@ -193,6 +196,12 @@ pub fn is_of_call(key: &[u8]) -> bool {
     }
 }
 
+/// The time of the call's decision, if this is the key of a parked result, or of a call that has an answering command.
+pub fn awaited_since(key: &[u8]) -> Option<u64> {
+    let number = number_of(key).filter(|number| is_of_call(key) && number.0 as u32 & UNHEARD_PLACE == 0)?;
+    Some(number.time_micros())
+}
+
 /// The change that gives the call with this key its mark, or removes it. `None` for the key of any other row.
 ///
 /// A mark holds only in the incarnation that wrote it, because a restore or a recovery may have lost its removal.
@@ -267,6 +276,13 @@ mod tests {
         assert_eq!(&Removal::Erased.row(&entity, 9).key[..], erased);
         assert_eq!((Removal::read(erased), is_of_call(erased)), (Some((Removal::Erased, 9)), false));
         (0..KEY.len()).for_each(|cut| assert_eq!(Removal::read(&KEY[..cut]), None));
+    }
+
+    #[test]
+    fn keys_tell_whether_a_result_is_awaited() {
+        let notice = row_of(Call::get("payments", "").within(Duration::from_micros(7)), 3, 9).key;
+        assert_eq!(notice, [&KEY[..KEY.len() - 4], b"\xa0\0\0\x02"].concat());
+        assert_eq!((awaited_since(KEY), awaited_since(&notice), is_of_call(&notice)), (Some(9), None, true));
     }
 
     #[test]

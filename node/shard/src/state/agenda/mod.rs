@@ -30,7 +30,7 @@ pub(crate) use back_pressure::{MESSAGES_MIN, main_families};
 pub use backlogs::Backlogs;
 pub(crate) use backlogs::{is_backlogged, read_backlogged};
 pub use call_index::{Backlog, CallChange, CallIndex};
-pub use call_rows::{CallKey, Removal, Request, calls_of, is_of_call, mark, marked_call};
+pub use call_rows::{CallKey, Removal, Request, awaited_since, calls_of, is_of_call, mark, marked_call};
 pub use claim_mark::ClaimMark;
 pub use deployment::{MigrationMark, deployment_id, deployment_row, is_deployment};
 pub use envelope::{Envelope, HOPS_MAX, MESSAGES_MAX};

@@ -6,6 +6,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use berth_node_entity::Who::In;
+use berth_node_entity::family::HOLD_MAX;
 use berth_node_entity::testing::parts::{Caller, KeyOrder, Plan, Step, Stop, Subject};
 use berth_node_entity::{
     Allow, Call, CallResult, Context, Decision, Entity, EntityKey, Index, Query, Registry, Timestamp,
@@ -216,43 +217,66 @@ fn wait(seconds: u64) -> Step {
 }
 
 #[tokio::test(start_paused = true)]
-async fn guards_hold_expiries_during_calls() {
-    // The entity that expires, the guards of the inn, the room and the bed, and whether the bed's call holds the expiry back.
-    let cases = [
-        (BED, ["never", "never", "while-waiting"], true),
-        (BED, ["never", "never", "always"], true),
-        (BED, ["always", "always", "never"], false),
-        (ROOM, ["never", "never", "while-waiting"], true),
-        (ROOM, ["never", "always", "never"], true),
-        (ROOM, ["always", "while-waiting", "never"], false),
-    ];
-    for (early, guards, is_held) in cases {
-        let mut both = Both::with_inn(early, guards).await;
-        both.take(pay(BED)).await;
-        both.take(wait(2)).await;
-        assert_eq!(both.take(look(9)).await.contains("a/1/x"), is_held, "{early} {guards:?}");
-        assert_eq!(both.take(touch("ann", BED)).await == "0 results", is_held, "{early} {guards:?}");
+async fn calls_hold_expiries() {
+    for early in [BED, ROOM, INN] {
+        for guard in ["never", "while-waiting"] {
+            let mut both = Both::with_inn(early, [guard; 3]).await;
+            both.take(pay(BED)).await;
+            both.take(wait(2)).await;
+            assert!(both.take(look(9)).await.contains("a/1/x"), "{early} {guard}");
+            assert_eq!(both.take(touch("ann", BED)).await, "0 results", "{early} {guard}");
+            assert_eq!(both.take(delete("server", early)).await, "not-deletable", "{early} {guard}");
 
-        both.take(end_call(BED)).await;
-        assert_eq!(both.take(touch("server", early)).await, "id-retired", "{early} {guards:?}");
+            both.take(end_call(BED)).await;
+            assert_eq!(both.take(touch("server", early)).await, "id-retired", "{early} {guard}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_guards_below_hold_expiries() {
+    // The entity that expires, the guards of the inn, the room and the bed, and the answer to a command afterwards.
+    let cases = [
+        (BED, ["always", "always", "always"], "id-retired"),
+        (ROOM, ["always", "always", "never"], "id-retired"),
+        (ROOM, ["never", "never", "always"], "0 results"),
+        (INN, ["never", "never", "always"], "0 results"),
+    ];
+    for (early, guards, answer) in cases {
+        let mut both = Both::with_inn(early, guards).await;
+        both.take(wait(2)).await;
+        assert_eq!(both.take(touch("server", early)).await, answer, "{early} {guards:?}");
+
+        both.take(wait(100)).await;
+        assert_eq!(both.take(touch("server", INN)).await, "id-retired", "the bed has expired itself");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn results_reach_entities_that_are_held() {
-    for (guard, answer) in [("while-waiting", "1 results"), ("never", "0 results")] {
-        let mut both = Both::new().await;
-        for step in [open(TICKET, 1, guard), pay(TICKET), pay(TICKET), wait(2), end_call(TICKET)] {
-            both.take(step).await;
-        }
-        assert_eq!(both.take(touch("server", TICKET)).await, answer);
+    let mut both = Both::new().await;
+    for step in [open(TICKET, 1, "never"), pay(TICKET), pay(TICKET), wait(2), end_call(TICKET)] {
+        both.take(step).await;
     }
+    assert_eq!(both.take(touch("server", TICKET)).await, "1 results");
+}
+
+#[tokio::test(start_paused = true)]
+async fn ever_new_calls_hold_an_expiry_for_a_day() {
+    let mut both = Both::new().await;
+    for step in [open(TICKET, 1, "always"), pay(TICKET), wait(HOLD_MAX.as_secs() - 9), pay(TICKET), end_call(TICKET)] {
+        both.take(step).await;
+    }
+    assert_eq!(both.take(touch("server", TICKET)).await, "1 results");
+
+    both.take(wait(20)).await;
+    assert_eq!(both.take(touch("server", TICKET)).await, "0 results");
 }
 
 #[tokio::test(start_paused = true)]
 async fn queries_find_no_expired_entity() {
     for (early, found) in [(BED, "beds: a/1/y"), (ROOM, "beds: ")] {
-        let mut both = Both::with_inn(early, ["always"; 3]).await;
+        let mut both = Both::with_inn(early, ["never"; 3]).await;
         assert_eq!(both.take(look(1)).await, "beds: a/1/x");
         both.take(wait(2)).await;
         assert_eq!(both.take(look(1)).await, found);
@@ -312,7 +336,7 @@ async fn generated_expiries_agree_with_the_executor() {
         }
     }
 
-    for answer in ["id-retired", "not-found", "forbidden", "1 results", "beds: ", "beds: a/1/y"] {
+    for answer in ["id-retired", "not-found", "not-deletable", "forbidden", "1 results", "beds: ", "beds: a/1/y"] {
         assert!(answers.contains(answer), "no step has had the answer {answer:?}");
     }
 }
