@@ -1,6 +1,9 @@
 """Cases on entities that no event deletes or erases, and that only releases and restores should affect."""
 
+from collections import Counter
 from collections.abc import Iterator
+from functools import partial
+from types import MappingProxyType
 
 from harness.watch import Watch
 from lifecycle.cancellations import CANCELLED_BY
@@ -84,4 +87,70 @@ class Voucher(Case):
             yield "Value: the restore has kept half of a command, and has not reported its family"
 
 
-BYSTANDERS: list[type[Case]] = [WrongRule, DeletedCart, Voucher]
+class Successors(Case):
+    """Visits are removed in every way while work is pending for them, and their ids are used again before the events begin."""
+
+    # The method, and the rest of the path.
+    ways = MappingProxyType(
+        {
+            "deletion": ("DELETE", ""),
+            "forced-deletion": ("DELETE", "?force=true"),
+            "erasure": ("DELETE", "?erase=true"),
+            "own-deletion": ("POST", "/delete"),
+            "own-erasure": ("POST", "/erase"),
+            "expiry": ("POST", "/set"),
+        }
+    )
+
+    def arm(self) -> None:
+        for way in self.ways:
+            self.send_work(Entity("visit", way), Entity("clerk", f"host-{way}"))
+        for way, (method, rest) in self.ways.items():
+            visit = Entity("visit", way)
+            self.world.wait(f"{visit} has its messages", partial(self.has_work, visit))
+
+            body = {"until": int(self.world.now() * 1000) + 1} if way == "expiry" else {}
+            status, answer = self.world.user("operator").call(method, visit.path + rest, body if method == "POST" else None)
+            assert status < 300, f"Ownership: {visit} cannot be removed: {answer}"
+            self.world.wait(f"{visit} is gone", partial(self.is_gone, visit))
+            self.world.command(*visit, "note", {"token": "<successor>"})
+
+    def send_work(self, visit: Entity, host: Entity) -> None:
+        due = self.world.due_millis()
+        reminder = visit.message("note", {"token": "<own>"}, at=due)
+        question = host.message("note", {"token": "<question>"}, at=due, answer="answered")
+        self.world.command(*visit, "send", {"messages": [reminder, question]})
+
+        messages = [
+            visit.message("note", {"token": "<postponed>"}, at=due),
+            visit.message("note", {"token": "<if it exists>"}, at=due, ifExists=True),
+            visit.message("note", {"token": "<insisting>"}, at=due, ifExists=False),
+            visit.message("note", {"token": "<parked>", "failsBefore": due}),
+            visit.message("note", {"token": "<behind the parked one>"}),
+        ]
+        self.world.command(*host, "send", {"messages": [each | {"answer": "answered"} for each in messages]})
+
+    def has_work(self, visit: Entity) -> bool:
+        states = Counter(each["state"] for each in self.world.agenda_of(visit)["pending"] if each["to"] == str(visit))
+        return states == {"postponed": 4, "parked": 2}
+
+    def is_gone(self, visit: Entity) -> bool:
+        return self.world.call("GET", visit.path)[0] == 410
+
+    def is_pending(self) -> bool:
+        return all(self.world.agenda_of(Entity("clerk", f"host-{way}"))["pending"] for way in self.ways)
+
+    def faults(self, snapshot: Snapshot) -> Iterator[str]:
+        for way in self.ways:
+            # An erasure drops every stored message.
+            insisting = [] if way.endswith("erasure") else ["<insisting>"]
+            state = snapshot.states.get(Entity("visit", way))
+            if state != {"notes": ["<successor>", *insisting], "answers": [], "until": None}:
+                yield f"Work: after the {way}, the next visit has {state}"
+
+            answers = snapshot.field(Entity("clerk", f"host-{way}"), "answers")
+            if sorted(answers) != ["accepted"] * len(insisting) + ["failed"] * (5 - len(insisting)):
+                yield f"Work: after the {way}, the sender has the answers {answers}"
+
+
+BYSTANDERS: list[type[Case]] = [WrongRule, DeletedCart, Voucher, Successors]

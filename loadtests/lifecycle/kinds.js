@@ -213,6 +213,14 @@ const clerk = {
 define("clerk", clerk);
 define("session", { ...clerk, forgetAfter: "1m" });
 
+// Its id is free again after every removal.
+define("visit", {
+  ...clerk,
+  state: { ...clerk.state, until: t.nullable(t.integer()) },
+  initial: { ...clerk.initial, until: null },
+  expiresAt: ({ until }) => until,
+});
+
 define("cart", {});
 
 if (release.is_extended) {

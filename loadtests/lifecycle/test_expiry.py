@@ -4,14 +4,13 @@ import subprocess
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from chaos import shim
 from harness import Shape, until
-from lifecycle.test_forgetting import DEFINE, Sessions
+from lifecycle.test_forgetting import Sessions
 
 HOUR = 3600
 # A node follows so small a step of its clock at once, and its timers notice that only later.
@@ -146,54 +145,3 @@ def test_expiring_stored_entities_needs_consent(cluster: Sessions, programs: str
     assert berth(cluster, programs, "undelete", "note/old", "--confirm")[0] == 0
     code, output = berth(cluster, programs, "rollback")
     assert code != 0 and "note/expiry" in output and cluster.status_of("old", "note") == 200, output
-
-
-POSTS = """
-const expiresAt = ({ until }) => until || null;
-define("cart", { expiresAt });
-define("plain", {});
-define("club", { expiresAt });
-define("club.member", {});
-define("timed", { expiresAt, decide: { open: (_, { user }, { now }) => opened(user, now + 1000), expire: () => ({}) } });
-define("computed", { expiresAt });
-define("meant", { expiresAt });
-const opened = (user, until) => ({ events: [{ type: "opened", data: { user, until } }] });
-const open = (_, { user }) => ({
-  ...opened(user, 0),
-  messages: [
-    { kind: "cart", id: user, command: "open", body: { user } },
-    { kind: "cart", id: user, command: "open", body: { user }, ifExists: true },
-    { kind: "cart", id: user, command: "expire" },
-    { kind: "meant", id: user, command: "open", body: { user }, ifExists: false },
-    { kind: "plain", id: user, command: "open", body: { user } },
-    { kind: "club", id: user, command: "open", body: { user } },
-    { kind: "timed", id: user, command: "open", body: { user } },
-    { kind: "Computed".toLowerCase(), id: user, command: "open", body: { user } },
-  ],
-});
-export const sender = define("sender", { decide: { open, expire: () => ({}) } });
-"""
-POSTS_TEST = """
-import { scenario, test } from "berth/test";
-import { sender } from "./kinds.js";
-test("posts", () => void scenario(sender).when("open", { user: "ann" }));
-"""
-
-
-def test_reviving_messages_are_named(programs: str, tmp_path: Path) -> None:
-    def warnings(*words: str) -> list[str]:
-        ended = subprocess.run([f"{programs}/berth", *words], cwd=tmp_path, capture_output=True, text=True, check=False)
-        assert ended.returncode == 0, ended.stdout + ended.stderr
-        return [line for line in ended.stderr.splitlines() if line.startswith("warning: ")]
-
-    (tmp_path / "kinds").mkdir()
-    (tmp_path / "kinds/kinds.js").write_text(DEFINE + POSTS)
-    (tmp_path / "kinds/kinds.test.js").write_text(POSTS_TEST)
-    line = (DEFINE + POSTS).partition('{ kind: "cart"')[0].count("\n") + 1
-
-    [written] = warnings("deploy", "kinds", "--out", "release.json")
-    assert f"kinds/kinds.js:{line}:5: the message open would bring an expired cart back" in written and "`ifExists: true`" in written
-
-    again, computed = warnings("test", "kinds")
-    assert again == written
-    assert "in the kind sender, the message open would bring an expired computed back" in computed and "kinds.js:" in computed

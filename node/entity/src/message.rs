@@ -42,7 +42,8 @@ pub struct Message {
     pub tag: Option<Value>,
     pub(crate) is_checked: bool,
     /// True for [`Self::even_if_deleted`], and if a script has written `ifExists: false`.
-    pub(crate) even_if_deleted: bool,
+    #[doc(hidden)]
+    pub even_if_deleted: bool,
     /// Set if the sender's script knows that a library such as zod would refuse the body.
     pub(crate) refusal: Option<Box<str>>,
     pub(crate) body_json: Written,
@@ -170,8 +171,11 @@ impl Message {
         Self { if_exists: true, even_if_deleted: false, ..self }
     }
 
-    /// Lets [`run`](crate::Context::run) reach a deleted relative, with a command that does nothing but
-    /// [erase](crate::Decision::erase) it. For a message, it only tells tests that reviving an expired receiver is intended.
+    /// Delivers the message even if its receiver is deleted or expires before it arrives, so that it may create the entity anew.
+    /// Such a message is otherwise dropped.
+    ///
+    /// It also lets [`run`](crate::Context::run) reach a deleted relative, with a command that does nothing but
+    /// [erase](crate::Decision::erase) it.
     #[must_use]
     pub fn even_if_deleted(self) -> Self {
         Self { if_exists: false, even_if_deleted: true, ..self }
@@ -199,8 +203,8 @@ pub enum Outcome {
     /// The command was executed. This is its reply.
     Accepted(Value),
     /// It was refused, with this code: one of the receiver's own rejections, `not-found`, `too-large`, `invalid-message` if
-    /// the receiver would have sent one or has refused an unchecked body, or `failed` for a command that an operator has
-    /// dropped.
+    /// the receiver would have sent one or has refused an unchecked body, or `failed` for a message that was dropped, by an
+    /// operator or because its receiver was removed while it was under way.
     Rejected(String),
 }
 

@@ -283,7 +283,7 @@ impl ValueHash {
     }
 
     fn send(self, command: &str, body: Value) -> Message {
-        Message::new(UniqueValue::KIND, format!("{:032x}", self.0), command, body).unchecked()
+        Message::new(UniqueValue::KIND, format!("{:032x}", self.0), command, body).unchecked().even_if_deleted()
     }
 }
 

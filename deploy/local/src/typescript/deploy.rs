@@ -1,6 +1,5 @@
 //! The command `deploy`: uploads kinds to the admin port of a gateway, or writes them to a file.
 
-use std::cell::LazyCell;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -19,10 +18,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use super::compile::Compiler;
 use super::progress::{self, deployed, listed};
 use super::release::Release;
-use super::revivals;
 use crate::admin_port::{Access, Address, Asking, Error, ask_within};
 use crate::output;
 
@@ -123,12 +120,7 @@ pub(crate) fn run(
     };
     let mut proposal = Proposal { accept: accept.clone(), ..options.proposal(release.proposal.clone()) };
 
-    // A plain deployment needs the program's own kinds only for warnings, and leaves all mistakes to the cluster.
-    let own = LazyCell::new(kinds);
-    let kinds = || own.as_ref().cloned().map_err(|error| anyhow!("{error:#}"));
-    let load = || Compiler::new(&kinds().ok()?).ok()?.load(&proposal.modules).ok();
     release.warn_of_mutations();
-    revivals::warn(&proposal.modules, load, |warning| release.show(warning));
 
     if let Some(out) = out {
         return match release.check(&kinds()?)? {

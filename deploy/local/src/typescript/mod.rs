@@ -13,8 +13,6 @@ pub(crate) mod history;
 mod insertions;
 mod local_module;
 mod mark;
-#[cfg(feature = "typescript")]
-mod messages;
 mod mistake;
 #[cfg(feature = "typescript")]
 mod mutations;
@@ -25,7 +23,6 @@ pub(crate) mod project;
 #[cfg(feature = "typescript")]
 mod rejections;
 pub(crate) mod release;
-mod revivals;
 mod selection;
 mod source_map;
 #[cfg(feature = "typescript")]
@@ -63,10 +60,6 @@ mod strip {
     }
 
     pub(super) fn find_mutations(_: &std::collections::BTreeMap<String, String>) -> Vec<Mistake> {
-        Vec::new()
-    }
-
-    pub(super) fn unguarded_messages(_: &str, _: &str) -> Vec<super::revivals::Unguarded> {
         Vec::new()
     }
 }

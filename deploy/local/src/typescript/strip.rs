@@ -13,8 +13,7 @@ use swc_ts_fast_strip::{Options, operate};
 
 use super::insertions::Insertions;
 use super::mutations::{self, Mutation};
-use super::revivals::Unguarded;
-use super::{guards, messages, mistake, rejections, selection};
+use super::{guards, mistake, rejections, selection};
 
 /// The parser is recursive and unoptimized. Only the part of the stack that it uses takes memory.
 const STACK_BYTES: usize = 512 << 20;
@@ -41,14 +40,6 @@ pub(super) fn check_rejections(file: &str, source: &str) -> Result<(), Mistake> 
         let unused = rejections::find_unused(source, selection::is_typed(file));
         unused.map_or(Ok(()), |(offset, message)| Err(at_offset(file, source, offset, message.to_owned())))
     })
-}
-
-/// The messages in a module of JavaScript that say nothing about `ifExists`. One that cannot be parsed has none.
-pub(super) fn unguarded_messages(file: &str, source: &str) -> Vec<Unguarded> {
-    if !source.contains("command") || check_depth(file, source).is_err() {
-        return Vec::new();
-    }
-    with_large_stack(file, source, |_, source| Ok(messages::find_unguarded(source))).unwrap_or_default()
 }
 
 /// The statements of these source files with which a command would change what a module holds. It skips files that cannot be parsed.

@@ -20,7 +20,7 @@ use serde_json::Value;
 use super::compile::{Compiler, TIME_VARIABLE};
 use super::exploring::{self, Explorations};
 use super::folder::Sources;
-use super::{mistake, revivals, vitest};
+use super::{mistake, vitest};
 use crate::output;
 
 /// The modules that only tests may import.
@@ -81,17 +81,11 @@ struct Run {
 
 pub(crate) fn run(arguments: &Arguments, kinds: &Registry) -> anyhow::Result<ExitCode> {
     let (folder, compiler) = (&arguments.folder, Compiler::like_a_node(kinds)?);
-    let mut deployed = Modules::new();
     let load_kinds = |modules: &Modules| match arguments.for_vitest {
         true => compiler.load_on(&vitest::host(), modules).map(|kinds| (kinds.clone(), kinds)),
         false => compiler.load_for_tests(modules),
     };
-    let compile = |modules: &Modules| load_kinds(modules).inspect(|_| deployed.clone_from(modules));
-    let Some((sources, (kinds, quick_kinds))) = load(folder, compile) else { return Ok(ExitCode::FAILURE) };
-    // Vitest starts this program for each file, and is not yet ready to run a kind.
-    if !arguments.for_vitest {
-        revivals::warn(&deployed, || Some(quick_kinds.clone()), |warning| sources.show(folder, warning));
-    }
+    let Some((sources, (kinds, quick_kinds))) = load(folder, load_kinds) else { return Ok(ExitCode::FAILURE) };
     let files: Vec<_> = sources.tests().map(|(file, runner)| (file.to_owned(), runner)).collect();
     let (arguments, explorations, file) = (arguments.clone(), Explorations::new(quick_kinds), String::new());
     let modules = Modules::new();

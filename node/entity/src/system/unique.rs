@@ -144,5 +144,5 @@ fn settle<'a>(holder: &str, claims: impl IntoIterator<Item = &'a Claim> + Clone)
 
 fn message(to: &str, command: &str, body: Value) -> Message {
     let (kind, id) = to.split_once('/').unwrap_or_default();
-    Message::new(kind, id, command, body).unchecked()
+    Message::new(kind, id, command, body).unchecked().even_if_deleted()
 }

@@ -322,6 +322,12 @@ impl Runner {
             self.commit_change(change, effects)?;
         }
         for (ancestor, tombstone) in removed {
+            let cause = self.handled.clone();
+            let runner = self.runner_of(&ancestor);
+            if tombstone.is_erasure() || !runner.retires_id() {
+                runner.removals.cause = cause;
+            }
+
             let goes = |runner: &&Self| {
                 (runner.exists || (tombstone.is_erasure() && runner.life() == Life::Deleted))
                     && runner.key.ancestor(ancestor.kind()).is_some_and(|key| key == ancestor)

@@ -30,7 +30,10 @@ impl Runner {
         while let Some(key) = self.first_expired()? {
             let going: Vec<_> = self.existing_from(&key).map(|runner| runner.key.clone()).collect();
             let change = self.runner_of(&key).removal(EventBody::tombstone())?;
+            // A message that meets the entity is not the cause of its expiry.
+            let handled = self.handled.take();
             self.commit_all(vec![change], effects)?;
+            self.handled = handled;
 
             for key in going {
                 self.runner_of(&key).has_expired = true;
@@ -63,7 +66,7 @@ impl Runner {
         self.relatives.values().chain([self]).filter(|it| it.is_overdue(self.now) && it.key.root() == self.key.root())
     }
 
-    fn is_overdue(&self, now: Timestamp) -> bool {
+    pub(super) fn is_overdue(&self, now: Timestamp) -> bool {
         self.expiry.is_some_and(|at| at <= now)
     }
 

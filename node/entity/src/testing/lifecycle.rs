@@ -167,7 +167,6 @@ impl Runner {
                 return Ok(Outcome::Accepted(reply.into()));
             }
         }
-        self.warn_of_received(from, message);
         (self.claims.notice, self.answer) = (notice, details.map(Box::new));
         let outcome = self.receive(from, message, effects);
         self.claims.notice = None;

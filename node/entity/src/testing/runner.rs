@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 
 use super::calls::PendingCall;
 use super::key_order::KeyOrder;
+use super::late::{Origin, Removals};
 use super::lifecycle::ValueClaims;
 use super::successes::Success;
 use super::users::Caller;
@@ -54,6 +55,9 @@ pub(super) struct Runner {
     pub(super) erased_at: Option<Timestamp>,
     /// The number of earlier entities with this id.
     pub(super) predecessors: u32,
+    pub(super) removals: Removals,
+    /// The message of a world that is running.
+    pub(super) handled: Option<Origin>,
     /// Set while the entity is deleted, if its kind forgets.
     forgotten_at: Option<Timestamp>,
     /// True if the last command has used `run` or `read`, and changed nothing.
@@ -74,8 +78,7 @@ pub(super) struct Runner {
     /// Number of decisions so far. It seeds their random values, so these are the same in every run of a test.
     pub(super) decisions: u128,
     /// Undelivered messages from the entity to itself, by time of delivery, and then in the order in which they were sent.
-    /// Each has the number of predecessors of the entity that has sent it, or has asked for it.
-    own: BTreeMap<Timestamp, VecDeque<(Message, Option<Answer>, u32)>>,
+    own: BTreeMap<Timestamp, VecDeque<Own>>,
     /// Unanswered messages to other entities, oldest first.
     pub(super) unanswered: Vec<Unanswered>,
     /// Oldest first.
@@ -87,6 +90,17 @@ pub(super) struct Runner {
     /// The other entities. A world lends all of its own for one step.
     pub(super) relatives: BTreeMap<EntityKey, Runner>,
     pub(super) is_in_world: bool,
+}
+
+/// A message from an entity to itself.
+struct Own {
+    message: Message,
+    /// Set if it is an answer.
+    details: Option<Answer>,
+    /// The number of predecessors of the entity that has sent it, or has asked for it.
+    predecessors: u32,
+    /// The number of removals before it was sent.
+    removals: u32,
 }
 
 /// A message that waits for its answer.
@@ -171,6 +185,8 @@ impl Runner {
             has_expired: false,
             erased_at: None,
             predecessors: 0,
+            removals: Removals::default(),
+            handled: None,
             forgotten_at: None,
             waits_for_relative: false,
             history: Vec::new(),
@@ -361,14 +377,18 @@ impl Runner {
 
     fn deliver_own(&mut self, effects: &mut Effects) -> Result<(), Error> {
         let Some((at, mut messages)) = self.own.pop_first() else { return Ok(()) };
-        let Some((message, details, predecessors)) = messages.pop_front() else { return Ok(()) };
+        let Some(Own { message, details, predecessors, removals }) = messages.pop_front() else { return Ok(()) };
         if !messages.is_empty() {
             self.own.insert(at, messages);
         }
-        if details.is_some() && predecessors != self.predecessors {
+        let is_late = if details.is_some() {
+            predecessors != self.predecessors
+        } else {
+            self.is_late(&message, &[removals], None)
+        };
+        if is_late {
             return Ok(());
         }
-        self.warn_of_received(&self.key, &message);
         self.answer = details.map(Box::new);
         // The answer goes before the messages that the command sends.
         let place = self.own.get(&self.now).map_or(0, VecDeque::len);
@@ -376,7 +396,10 @@ impl Runner {
         if let Some(answer) = &message.answer {
             let answer = answer_message(&self.key, answer, &outcome, &effects.reply_order());
             let details = Answer::of_json(message.tag_json().as_deref(), effects.detail_of(&outcome));
-            self.own.entry(self.now).or_default().insert(place, (answer, Some(details), predecessors));
+            self.own
+                .entry(self.now)
+                .or_default()
+                .insert(place, Own { message: answer, details: Some(details), predecessors, removals });
         }
         Ok(())
     }
@@ -437,6 +460,7 @@ impl Runner {
         }
         self.history.extend_from_slice(events);
         self.exists = events.last().is_some_and(|last| !is_tombstone(&last.event_type));
+        self.count_removal();
         self.forgotten_at = self.kind.forget_after().filter(|_| !self.exists).map(|time| self.now + time);
         self.timer = if self.exists { self.kind.due(&self.state)?.map(|(at, _)| at) } else { None };
         self.expiry = if self.exists { self.kind.expires_at(&self.state)? } else { None };
@@ -450,13 +474,18 @@ impl Runner {
             if (message.kind.as_str(), message.id.as_str()) == (self.key.kind(), self.key.id()) {
                 message.if_exists |= self.expiry.is_some();
                 let at = message.at.map_or(self.now, |at| at.max(self.now));
-                self.own.entry(at).or_default().push_back((message.clone(), None, self.predecessors));
+                let own = Own {
+                    message: message.clone(),
+                    details: None,
+                    predecessors: self.predecessors,
+                    removals: self.removals.count,
+                };
+                self.own.entry(at).or_default().push_back(own);
             } else if let (Some(answer), Ok(to)) = (&message.answer, EntityKey::new(&message.kind, &message.id)) {
                 let tag = message.tag_json();
                 let predecessors = self.predecessors;
                 self.unanswered.push(Unanswered { receiver: to, answer: answer.clone(), tag, predecessors });
             }
-            self.warn_of_sent(&message);
             effects.messages.push(message);
         }
         Ok(())

@@ -20,7 +20,7 @@ use super::speculation::{BatchNumber, Speculation};
 use super::verdict::{PlannedRecord, Verdict};
 use crate::state::agenda::Envelope;
 use crate::state::machine::After;
-use crate::state::{dropped_results, updated};
+use crate::state::{dropped_results, last_removal, updated};
 
 /// A batch is closed once its records exceed this.
 const BATCH_BYTES_MAX: usize = 512 * 1024;
@@ -94,7 +94,7 @@ impl Batcher {
 
         let is_erased = verdict.deleted && command.is_run() && verdict.erases();
         let (outcome, json) = (verdict.outcome.clone(), if is_erased { None } else { command.served_json(verdict) });
-        let metadata = if changed { own_metadata(basis, &command, kept_micros) } else { Bytes::new() };
+        let metadata = if changed { own_metadata(basis, &command, verdict, kept_micros) } else { Bytes::new() };
         self.bytes += outcome.reply.len();
         self.push(&command, own, outcome.clone(), metadata, basis, last_states);
 
@@ -176,6 +176,9 @@ impl Batcher {
         }
 
         let changed = !events.is_empty();
+        if changed && deleted {
+            basis.speculation.removal_times.note(&command.key, time_micros);
+        }
         if changed {
             basis.surveys.note_change(&command.key, deleted);
             self.draft.state_bytes += json.as_ref().map_or(0, Bytes::len) + state.memory_bytes();
@@ -210,10 +213,13 @@ impl Batcher {
 }
 
 /// The metadata of the events of the command's own entity. The command's rows must not be noted yet.
-fn own_metadata(basis: &Basis, command: &Command, kept_micros: Option<u64>) -> Bytes {
+fn own_metadata(basis: &Basis, command: &Command, verdict: &Verdict, kept_micros: Option<u64>) -> Bytes {
     let metadata = metadata_of(command);
     if let Some(micros) = kept_micros {
         return updated::mark(&metadata, micros);
+    }
+    if let Some(at) = verdict.expired_at {
+        return last_removal::mark_expiry(&metadata, at.as_micros());
     }
     if calls::drops_result(basis, command) { dropped_results::mark(&metadata) } else { metadata }
 }

@@ -84,7 +84,11 @@ impl Kin<'_> {
         // The deletion rests on the descendants that have agreed to it.
         self.seen = asking.seen;
         let relatives = self.seen.iter().map(|seen| Relative { seen: seen.clone(), change: None, timers: None });
-        Ok(Some(Verdict { relatives: relatives.collect(), ..decide::delete(view, command, EventBody::tombstone())? }))
+        Ok(Some(Verdict {
+            relatives: relatives.collect(),
+            expired_at: Some(expiry),
+            ..decide::delete(view, command, EventBody::tombstone())?
+        }))
     }
 
     /// Passes on the result of a decision, unless that has looked at relatives which have expired.

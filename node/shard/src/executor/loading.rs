@@ -16,6 +16,7 @@ use berth_shared::key::EntityKey;
 use berth_shared::replicated;
 use berth_shared::seam::BootInstant;
 
+use super::agenda::late::{self, Search};
 use super::command::Command;
 use super::families::Families;
 use super::queue::CommandQueue;
@@ -98,11 +99,12 @@ impl Loader {
 
         let askers = self.changed_askers(queue, count);
         let deletions = self.load_deletions(&askers).await?;
+        let removals = self.load_removals(queue, count, speculation).await?;
 
         // In a busy shard, memory usually has everything.
         if keys.is_empty() && rows.is_empty() && lookup.names.is_empty() && settled.is_empty() && senders.is_empty() {
             let erased = self.load_erasures(queue, count, families, askers).await?;
-            return Ok(Loaded { origin, has_due, erased, deletions, ..Loaded::default() });
+            return Ok(Loaded { origin, has_due, erased, deletions, removals, ..Loaded::default() });
         }
 
         keys.sort_unstable();
@@ -125,6 +127,7 @@ impl Loader {
             has_due,
             erased,
             deletions,
+            removals,
             sequences,
             ..Loaded::default()
         })
@@ -141,6 +144,17 @@ impl Loader {
             }
         }
         askers
+    }
+
+    async fn load_removals(
+        &self,
+        queue: &mut CommandQueue,
+        count: usize,
+        speculation: &mut Speculation,
+    ) -> Result<HashMap<EntityKey, Search>, store::Error> {
+        let messages = queue.upcoming(count).filter_map(Queued::internal);
+        let suspects: Vec<_> = messages.flat_map(|it| late::suspects(it, &speculation.removal_times)).collect();
+        if suspects.is_empty() { Ok(HashMap::new()) } else { Box::pin(late::load(&self.shard, suspects)).await }
     }
 
     /// Leaves out the kinds whose ids only an erasure frees.
@@ -214,6 +228,8 @@ pub(super) struct Loaded {
     pub(super) erased: HashMap<EntityKey, Erasure>,
     /// The deletions of the entities that get answers, since they have asked.
     pub(super) deletions: HashMap<EntityKey, Deletions>,
+    /// The last removals of the receivers of messages and of their ancestors, as far as they may be later than a message.
+    pub(super) removals: HashMap<EntityKey, Search>,
     /// The rows of the commands' senders. Each is current unless a record of its sender is under way.
     pub(super) sequences: HashMap<Bytes, Option<Bytes>>,
     /// The time until which this round may wait for last states and surveys, once it has needed one.

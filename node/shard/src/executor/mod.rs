@@ -57,6 +57,7 @@ mod proposing;
 mod queried;
 mod queue;
 pub mod queued;
+mod removal_times;
 mod replicated;
 mod reporting;
 mod retries;

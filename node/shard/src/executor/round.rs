@@ -13,7 +13,7 @@ use super::agenda::costs::Meter;
 use super::agenda::internal::{
     DELAYED_TIMER_MICROS, FAILED_TIMER_MICROS, check_internal, discard, refuse_finally, to_store,
 };
-use super::agenda::{calls, effects};
+use super::agenda::{calls, effects, late};
 use super::ahead::Computed;
 use super::batching::Batcher;
 use super::command::{Answer, Command};
@@ -50,6 +50,7 @@ impl Executor {
             self.basis.speculation.queried.clear();
         }
         self.last_states.expire();
+        self.basis.speculation.removal_times.follow(term, || self.basis.shard.machine().head().shard_time_micros);
         self.basis.surveys.follow(term, &self.basis.families.registry, self.basis.seams.clock.now());
 
         let (count, began) = (self.queue.len().min(BATCH_RECORDS_MAX), self.basis.seams.clock.now());
@@ -305,6 +306,7 @@ impl Executor {
             Undecided::Discarded => {
                 if let Some(internal) = queued.internal() {
                     calls::report_discarded(basis, &self.batches, internal);
+                    late::report_late(basis, &self.batches, internal, &round.loaded);
                 }
                 discard(basis, &queued, None)
             }

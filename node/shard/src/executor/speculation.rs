@@ -17,6 +17,7 @@ use berth_shared::planted::{self, Bug};
 
 use super::command::Command;
 use super::queried::Queried;
+use super::removal_times::RemovalTimes;
 use super::verdict::View;
 use crate::state::agenda::{self, Agenda};
 
@@ -45,6 +46,8 @@ pub struct Speculation {
     /// The unique values that entities are claiming. It outlasts batches, and is voided with the decisions.
     pub(super) wanted_since: WantedSince,
     pub(super) queried: Queried,
+    /// It outlasts batches and voided decisions.
+    pub(super) removal_times: RemovalTimes,
     /// Keys of each batch in flight, to be released together.
     keys: HashMap<BatchNumber, Vec<(Scope, EntityKey)>>,
 }

@@ -97,6 +97,8 @@ pub struct Verdict {
     pub(super) refuser: Option<EntityKey>,
     /// The cause, if a removal is refused because a script's guard has failed.
     pub(super) guard_failure: Option<Box<erased::Error>>,
+    /// The time at which the entity has expired, if the verdict deletes it for that.
+    pub(super) expired_at: Option<Timestamp>,
     /// True if the command is refused because its own entity would become too large.
     pub(super) overfills_entity: bool,
 }
@@ -116,6 +118,7 @@ impl Verdict {
             relatives: Vec::new(),
             refuser: None,
             guard_failure: None,
+            expired_at: None,
             overfills_entity: false,
         }
     }

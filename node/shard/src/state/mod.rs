@@ -20,6 +20,7 @@ pub mod history;
 pub mod incarnation;
 pub(crate) mod key_range;
 pub mod kinds;
+pub(crate) mod last_removal;
 mod life;
 mod loading;
 mod local;

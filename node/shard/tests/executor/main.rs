@@ -23,6 +23,7 @@ mod guesses;
 mod incidents;
 mod jobs;
 mod large_groups;
+mod late_messages;
 mod lifecycle;
 mod lifecycle_scenarios;
 mod limits;

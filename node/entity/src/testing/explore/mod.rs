@@ -41,7 +41,6 @@ pub mod parts {
     pub use super::scripted::{Exploration, Judge};
     pub use super::subject::Subject;
     pub use super::values::{generate_body, validator};
-    pub use crate::testing::revival::warning_of_source;
     pub use crate::testing::step::{Caller, Done, KeyOrder, Step, Stop};
 }
 

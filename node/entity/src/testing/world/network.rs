@@ -11,6 +11,7 @@ use super::Entities;
 use crate::message::Written;
 use crate::system::unique::UniqueValue;
 use crate::testing::expiry::expired_among;
+use crate::testing::late::Origin;
 use crate::testing::runner::{Effects, Error, Runner};
 use crate::testing::step::{Done, Fault, KeyOrder, Step, Stop};
 use crate::testing::watch::{Invariant, Watch};
@@ -41,6 +42,8 @@ pub(in crate::testing) struct Network {
     /// The entries of `START` that have not run.
     pub(in crate::testing) starts: Vec<EntityKey>,
     pub(in crate::testing) decisions: usize,
+    /// The number of messages that were sent, without answers.
+    serial: usize,
     /// True once the invariants at rest have been checked.
     pub(in crate::testing) has_rested: bool,
     /// True if the entities have changed since the last check of the invariants, and of those at rest.
@@ -60,6 +63,8 @@ pub(in crate::testing) struct Letter {
     sent: Timestamp,
     /// The number of predecessors of the sender. An answer has that of the entity that has asked.
     predecessors: u32,
+    /// Unless it is an answer: its origin, and the removals of the receiver's lineage when it was sent.
+    stamp: Option<(Origin, Vec<u32>)>,
 }
 
 impl Rules {
@@ -75,7 +80,17 @@ impl Network {
         let starts = kinds.flat_map(|kind| kind.start().iter().flat_map(|start| EntityKey::new(kind.name(), start.id)));
         let (starts, entities) = (starts.collect(), Entities::default());
         let letters = VecDeque::new();
-        Self { rules, entities, now, letters, starts, decisions: 0, has_rested: false, is_unchecked: [false; 2] }
+        Self {
+            rules,
+            entities,
+            now,
+            letters,
+            starts,
+            decisions: 0,
+            serial: 0,
+            has_rested: false,
+            is_unchecked: [false; 2],
+        }
     }
 
     /// Ends the setup of a test. The invariants of `rules` must hold from now on, beginning with the entities that it has made.
@@ -245,7 +260,8 @@ impl Network {
     }
 
     fn deliver(&mut self, place: usize) -> Result<(), Stop> {
-        let Some(Letter { from, to, message, details, postponed, sent, predecessors }) = self.letters.remove(place)
+        let Some(Letter { from, to, message, details, postponed, sent, predecessors, stamp }) =
+            self.letters.remove(place)
         else {
             return Ok(());
         };
@@ -253,9 +269,19 @@ impl Network {
         // Unique values have their own rule for late answers.
         let is_of_value = [&from, &to].iter().any(|key| key.kind() == UniqueValue::KIND);
         let is_for_predecessor = details.is_some() && !is_of_value && predecessors != self.predecessors(&to);
+        let dropped = || Outcome::Rejected("failed".to_owned());
+        let handle = |runner: &mut Runner, effects: &mut Effects| {
+            if stamp.as_ref().is_some_and(|(origin, counts)| runner.is_late(&message, counts, Some(origin))) {
+                return Ok(dropped());
+            }
+            runner.handled = stamp.map(|(origin, _)| origin);
+            let outcome = runner.handle(&from, &message, details, effects);
+            runner.handled = None;
+            outcome
+        };
         let (outcome, effects) = match is_for_predecessor || self.is_erased_since(sent, &from, &to) {
-            true => (Outcome::Rejected("failed".to_owned()), Effects::default()),
-            false => self.decide(&to, |runner, effects| runner.handle(&from, &message, details, effects))?,
+            true => (dropped(), Effects::default()),
+            false => self.decide(&to, handle)?,
         };
         if let Some(answer) = &message.answer {
             let details = Some(Answer::of_json(message.tag_json().as_deref(), effects.detail_of(&outcome)));
@@ -268,6 +294,7 @@ impl Network {
                 postponed: None,
                 sent: self.now,
                 predecessors,
+                stamp: None,
             });
         }
         self.conclude(&to, effects)
@@ -275,6 +302,17 @@ impl Network {
 
     fn predecessors(&self, key: &EntityKey) -> u32 {
         self.entities.runners.get(key).map_or(0, |runner| runner.predecessors)
+    }
+
+    /// The removals of the entity and of each ancestor. An expiry counts from its time, although only a later step writes it.
+    fn removals(&self, key: &EntityKey) -> Vec<u32> {
+        let runners = &self.entities.runners;
+        let has_expired = |it: &Runner| {
+            it.is_overdue(self.now) && !it.retires_id() && expired_among(runners, self.now).contains(&it.key)
+        };
+        key.lineage()
+            .map(|key| runners.get(&key).map_or(0, |it| it.removals.count + u32::from(has_expired(it))))
+            .collect()
     }
 
     /// True if one erasure has removed both entities of a family since one of them has sent a message. The messages of the erasing
@@ -316,6 +354,8 @@ impl Network {
             for message in effects.messages.into_iter().chain(effects.about_values) {
                 let Ok(to) = EntityKey::new(&message.kind, &message.id) else { continue };
                 let postponed = message.at.filter(|at| *at > self.now);
+                self.serial += 1;
+                let stamp = Some((Origin { from: from.clone(), serial: self.serial }, self.removals(&to)));
                 self.letters.push_back(Letter {
                     from: from.clone(),
                     to,
@@ -324,6 +364,7 @@ impl Network {
                     postponed,
                     sent: self.now,
                     predecessors: self.predecessors(&from),
+                    stamp,
                 });
             }
         }

@@ -15,8 +15,8 @@ use berth_shared::problem::Code;
 use berth_shared::views::deployment_view::DeploymentId;
 
 use crate::Shard;
-use crate::executor::agenda::calls;
 use crate::executor::agenda::chains::Chains;
+use crate::executor::agenda::{calls, late};
 use crate::executor::basis::Basis;
 use crate::executor::command::Command;
 use crate::executor::forgetting::decide_forgetting;
@@ -197,6 +197,7 @@ pub(in crate::executor) fn check_row(
 
     calls::check_result(basis, internal)?;
     check_answer(basis, internal, loaded)?;
+    late::check_late(basis, internal, loaded)?;
 
     // A job drops messages whose receiver or its ancestor was erased while they waited, but a retry may come first.
     let Some((receiver, envelope)) = internal.retried_receiver().zip(internal.envelope()) else { return Ok(()) };

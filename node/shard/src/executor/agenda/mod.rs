@@ -2,6 +2,7 @@
 //!
 //! - They arrive through the [`mailbox`], each as an [internal command](super::internal_command). [`internal`] checks their
 //!   order, and parks or puts off those that fail, or that exceed [`limits`]. Operators learn of such [`setbacks`].
+//!   It drops the messages that are too [`late`] for their receivers.
 //! - Messages whose [`costs`] would hold up others wait for a turn; see [`backlogging`].
 //! - They leave as the [`effects`] of a decision. [`lifecycle`] adds reactions and claims of unique values, [`calls`]
 //!   checks the calls, and [`chains`] ends loops.
@@ -17,6 +18,7 @@ pub mod chains;
 pub mod costs;
 pub(super) mod effects;
 pub(crate) mod internal;
+pub(super) mod late;
 pub(super) mod lifecycle;
 pub(super) mod limits;
 pub mod mailbox;

@@ -45,6 +45,9 @@ pub struct Envelope {
     pub at_micros: Option<u64>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub if_exists: bool,
+    /// True if it is dropped once its receiver is removed. Messages of release 0.7.0 and earlier lack this, and run in any case.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lapses: bool,
     /// True if a body that the receiver refuses is answered with `invalid-message`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hears_if_invalid: bool,
@@ -89,8 +92,15 @@ impl Envelope {
         format!("{sender}@{}.{}", self.version, self.place)
     }
 
-    /// True if its sender has sent it after the message with this [id](Self::id).
-    pub(super) fn follows(&self, id: &str) -> bool {
+    /// True if its sender has sent it right behind the message with this [id](Self::id), which has removed `removed`. It is then meant
+    /// for the next entity, unless the sender was removed too.
+    pub(crate) fn follows_removal(&self, id: &str, removed: &EntityKey) -> bool {
+        self.at_micros.is_none()
+            && self.follows(id)
+            && self.sender().is_some_and(|sender| sender.lineage().all(|key| key != *removed))
+    }
+
+    fn follows(&self, id: &str) -> bool {
         let position = || {
             let (version, place) = id.strip_prefix(&self.from)?.strip_prefix('@')?.split_once('.')?;
             Some((version.parse::<Version>().ok()?, place.parse::<u32>().ok()?))
@@ -226,7 +236,8 @@ mod tests {
         let tagged = SHORT.replace(":7}", r#":7,"tag":{"line":3},"detail":"only 2 are left"}"#);
         let arrived = SHORT.replace(":7}", r#":7,"arrivedMicros":12}"#);
         let unchecked = SHORT.replace(r#""left""#, r#""hearsIfInvalid":true,"left""#);
-        for text in [ENVELOPE, SHORT, &traced, &with_state, &forked, &deep, &tagged, &arrived, &unchecked] {
+        let lapsing = SHORT.replace(r#""left""#, r#""lapses":true,"left""#);
+        for text in [ENVELOPE, SHORT, &lapsing, &traced, &with_state, &forked, &deep, &tagged, &arrived, &unchecked] {
             assert_eq!(Envelope::read(text.as_bytes()).unwrap().write(), text);
         }
         let with_object = SHORT.replace(":7}", r#":7,"chain":{"id":3,"share":9}}"#);

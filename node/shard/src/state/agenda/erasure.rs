@@ -23,9 +23,6 @@ impl Erasure {
     /// The erasing message may have been parked itself. Those that waited behind it stay, because without that delay they would
     /// have arrived after the erasure.
     pub(crate) fn drops(&self, envelope: &Envelope, number: MessageNumber) -> bool {
-        let has_waited_behind = envelope.at_micros.is_none()
-            && envelope.follows(&self.cause)
-            && envelope.sender().is_some_and(|sender| sender.lineage().all(|key| key != self.entity));
-        envelope.stored_micros(number) <= self.time_micros && !has_waited_behind
+        envelope.stored_micros(number) <= self.time_micros && !envelope.follows_removal(&self.cause, &self.entity)
     }
 }

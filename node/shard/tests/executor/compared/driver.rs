@@ -97,7 +97,7 @@ impl Driver {
             Step::Receive { from, name, body } => {
                 let to = self.alone.as_ref().unwrap();
                 let rows = self.sending(from, None).rows(&[Message::new(to.kind(), to.id(), name, body.clone())]);
-                self.submit(rows[0].row.as_ref().unwrap()).await;
+                self.submit_sent(rows[0].row.as_ref().unwrap(), self.now()).await;
             }
             Step::Answer { command, outcome } => self.answer(command, outcome).await,
         }
@@ -228,7 +228,7 @@ impl Driver {
         {
             return self.submit(&answer.row.unwrap()).await;
         }
-        let notice = Message::new(to.kind(), to.id(), command, json!({ "outcome": outcome }));
+        let notice = Message::new(to.kind(), to.id(), command, json!({ "outcome": outcome })).even_if_deleted();
         let rows = self.sending(&from, None).rows(&[notice.tag(body(&question)["version"].clone())]);
         let (version, sent) = (self.stage.applied(to.kind(), to.id()).await, self.sent.len());
         self.submit(rows[0].row.as_ref().unwrap()).await;

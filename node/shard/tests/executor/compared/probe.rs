@@ -69,7 +69,7 @@ enum Deed {
 struct Note {
     answered: bool,
     later: bool,
-    if_exists: bool,
+    if_exists: Option<bool>,
     deeds: Vec<Deed>,
 }
 
@@ -163,7 +163,11 @@ fn perform(
         let message = Message::new("probe", to, "run", json!({ "deeds": note.deeds }));
         let message = if note.answered { message.answer("answered").tag(context.version) } else { message };
         let message = if note.later { message.at(after(80)) } else { message };
-        if note.if_exists { message.if_exists() } else { message }
+        match note.if_exists {
+            Some(true) => message.if_exists(),
+            Some(false) => message.even_if_deleted(),
+            None => message,
+        }
     };
     let (mut messages, mut calls, mut deletion, mut reply) =
         (Vec::new(), Vec::new(), None, context.version.to_string());
