@@ -82,6 +82,17 @@ pub(super) fn fate_of(
             Undecided::Failed(Code::Unavailable, "an entity that it would remove is not deletable")
         }
         Stop::Waits => effects::ring_again(&basis.shard, command),
+        Stop::Obstructed { reason, by } => {
+            basis.shard.setbacks.failed_timers.note(command.key.kind(), basis.seams.clock.now());
+            let by = by.as_ref().map(EntityKey::as_str);
+            tracing::warn!(
+                entity = command.key.as_str(),
+                reason,
+                by,
+                "a timer is rejected because of a relative, and rings again"
+            );
+            effects::ring_again(&basis.shard, command)
+        }
         Stop::Failed(error) => kind_failed(basis, command, error),
     }
 }

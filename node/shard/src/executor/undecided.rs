@@ -93,6 +93,11 @@ pub(super) enum Stop {
     Unmigrated(erased::Error),
     /// The command is a timer that changes nothing, perhaps because of a relative.
     Waits,
+    /// Likewise, because a relative, a guard or a rule of Berth has rejected it with this code.
+    Obstructed {
+        reason: String,
+        by: Option<EntityKey>,
+    },
     /// The command can run once the sweep of an erased entity has ended.
     Sweeping,
     Failed(erased::Error),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use berth_node_entity::family::ENTITIES_MAX;
 use berth_node_entity::testing::World;
-use berth_node_entity::{Allow, Call, CallResult, Context, Decision, Entity, Message, Registry, Who};
+use berth_node_entity::{Allow, Call, CallResult, Context, Decision, Due, Entity, Message, Registry, Timestamp, Who};
 use berth_node_shard::messaging::agenda::{Envelope, Rows};
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
@@ -33,6 +33,8 @@ struct State {
     is_locked: bool,
     is_charging: bool,
     posted: u32,
+    /// The entity to which its timer posts.
+    posts_to: Option<String>,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -50,6 +52,10 @@ enum Command {
     Owe,
     Settle,
     Notify,
+    Schedule {
+        id: String,
+    },
+    Ring,
     Close,
     /// Only erases, and only an entity that was opened.
     Forget,
@@ -107,6 +113,11 @@ impl<const DEPTH: usize> Entity for Level<DEPTH> {
             Command::Owe => set(State { is_charging: true, ..state }),
             Command::Settle => set(State { is_charging: false, ..state }),
             Command::Notify => set(state).call(Call::get("pay", "/notice")),
+            Command::Schedule { id } => set(State { posts_to: Some(id.clone()), ..state }),
+            Command::Ring => {
+                context.run(to(state.posts_to.as_deref().unwrap_or_default(), "post"));
+                set(State { posts_to: None, ..state })
+            }
             Command::Close => Decision::no_change().delete(),
             Command::Forget => Decision::no_change().erase(),
             Command::Purge => Decision::no_change().erase().call(Call::get("pay", "/purge")),
@@ -120,6 +131,10 @@ impl<const DEPTH: usize> Entity for Level<DEPTH> {
 
     fn evolve(state: &mut State, Event::Changed(next): &Event) {
         state.clone_from(next);
+    }
+
+    fn due(state: &State) -> Option<Due<Command>> {
+        state.posts_to.as_ref().map(|_| Due::at(Timestamp::from_micros(0), Command::Ring))
     }
 
     fn deletable(state: &State) -> bool {
@@ -403,6 +418,21 @@ async fn an_unheard_rejection_is_logged() {
     let (stage, log) = (clinic().await, Warnings::of_any_level("berth_node_shard::executor::agenda::effects"));
     deliver(&stage, "c/p/i", &["lock", "post", "close", "open"]).await;
     assert_eq!(log.take(), ["a message is rejected, and its sender has asked for no answer"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_timer_that_a_relative_rejects_is_reported() {
+    for (obstacle, is_reported) in [("open", false), ("lock", true), ("close", true)] {
+        let stage = clinic().await;
+        let log = Warnings::of_any_level("berth_node_shard::executor::stops");
+        start_relay(&stage);
+        stage.run(ask("c/p/i", obstacle)).await.version();
+        stage.run(Ask::new("clinic", "c", "schedule", r#"{"id":"c/p/i"}"#)).await.version();
+        pass(&stage, SECONDS).await;
+
+        assert_eq!(stage.shard.setbacks.failed_timers.get().is_some(), is_reported, "{obstacle}");
+        assert_eq!(log.take().is_empty(), !is_reported, "{obstacle}");
+    }
 }
 
 const PATIENT: &str = "clinic.patient/c/p";

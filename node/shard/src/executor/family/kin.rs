@@ -121,7 +121,9 @@ impl<'a> Kin<'a> {
                         let verdict = self.drive(view, command, time_micros, ask, &mut changes)?;
                         let is_idle = verdict.events.is_empty() && changes.iter().all(|it| it.accepted.is_none());
                         if is_idle && command.is_timer() && verdict.outcome.status != Status::TooLarge {
-                            return Err(Stop::Waits);
+                            let is_own = verdict.outcome.status == Status::Accepted
+                                || verdict.refuser.as_ref() == Some(&command.key);
+                            return Err(if is_own { Stop::Waits } else { Stop::obstructed_by(&verdict) });
                         }
                         verdict
                     }
@@ -138,7 +140,7 @@ impl<'a> Kin<'a> {
         };
         verdict.relatives = self.seen.iter().map(relative).collect();
         match self.ask_guards(view, command, &verdict)? {
-            Some(_) if command.is_timer() => return Err(Stop::Waits),
+            Some(objection) if command.is_timer() => return Err(Stop::obstructed_by(&objection.into_verdict(view))),
             Some(_) if !command.is_heard() => return Err(Stop::Guarded),
             Some(objection) => verdict = objection.into_verdict(view),
             None => {}
@@ -334,6 +336,14 @@ impl View {
 }
 
 impl Stop {
+    /// It keeps only the code, because the text may quote data.
+    fn obstructed_by(refusal: &Verdict) -> Self {
+        Self::Obstructed {
+            reason: String::from_utf8_lossy(&refusal.outcome.reason).into_owned(),
+            by: refusal.refuser.clone(),
+        }
+    }
+
     fn of(halt: Halt, command: &Command) -> Self {
         match halt {
             Halt::Missing(key) => Self::Missing(key),
