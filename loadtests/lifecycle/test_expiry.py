@@ -23,6 +23,11 @@ define("room.guest", { due: undefined });
 define("room.key", expiring);
 define("timed", {});
 define("mistaken", { expiresAt: ({ until }) => until / 1000 });
+const postpone = (_, { user, millis }) => ({
+  events: [{ type: "opened", data: { user, until: 0 } }],
+  messages: [{ kind: "timed", id: user, command: "expire", at: millis }],
+});
+define("postponing", { due: undefined, decide: { open: postpone, expire: () => ({}) } });
 """
 
 
@@ -75,8 +80,11 @@ def test_times_in_seconds_are_named(cluster: Sessions) -> None:
     assert "looks like seconds" in str(cluster.view("/v1/deployment"))
 
     now = int(time.time()) + cluster.skipped
-    assert hold(cluster, "timed/early", now // 1000 - now)[0] == 200
-    until("the log warns", lambda: "looks like seconds or like a duration" in cluster.nodes[0].log())
+    assert hold(cluster, "timed/early", now // 1000 - now)[0] == 500 and cluster.status_of("early", "timed") == 404
+    assert "of the timer must be milliseconds since 1970, but it looks like seconds" in str(cluster.view("/v1/deployment"))
+
+    assert hold(cluster, "postponing/a")[0] == 500
+    assert "of a message must be milliseconds since 1970, but it looks like a duration" in str(cluster.view("/v1/deployment"))
 
 
 def test_futile_undeletions_are_named(cluster: Sessions, programs: str) -> None:

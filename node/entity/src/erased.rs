@@ -330,10 +330,10 @@ pub enum Error {
     #[error("kind {kind} decided a change that is not allowed: {message}")]
     Change { kind: &'static str, message: String },
     #[error(
-        "expires_at of kind {0} names a time before March 1973; a Timestamp counts microseconds, not seconds or \
+        "{function} of kind {kind} names a time before March 1973; a Timestamp counts microseconds, not seconds or \
          milliseconds, and None means never"
     )]
-    EarlyExpiry(&'static str),
+    EarlyTime { kind: &'static str, function: &'static str },
     #[error("kind {kind} cannot run, read or query a relative: {message}")]
     Family { kind: &'static str, message: String },
     /// Not a fault of the kind. The decision has called `run` or `read`, so it needs [`family::decide`](super::family::decide).
@@ -414,7 +414,7 @@ pub(super) fn content_bytes(message: &Message) -> usize {
     message.tag.iter().chain([&message.body]).map(|json| json.to_string().len()).sum()
 }
 
-/// Checks the receiver's address, and the tag.
+/// Checks the receiver's address, the tag and the time.
 pub(super) fn check_envelope(kind: &'static str, message: &Message) -> Result<(), Error> {
     if let Some(tag) = &message.tag {
         check_size(kind, "a message's tag", tag.to_string().len(), TAG_BYTES_MAX)?;
@@ -423,6 +423,11 @@ pub(super) fn check_envelope(kind: &'static str, message: &Message) -> Result<()
             let message = "it has a tag, but asks for no answer in which the tag could come back".to_owned();
             return Err(Error::Message { kind: kind.to_owned(), message });
         }
+    }
+    if message.at.is_some_and(|at| !at.is_plausible_as_due()) {
+        let message =
+            "its time is before March 1973; a Timestamp counts microseconds, not seconds or milliseconds".to_owned();
+        return Err(Error::Message { kind: kind.to_owned(), message });
     }
     let checked = key::EntityKey::new(&message.kind, &message.id);
     checked.map(drop).map_err(|error| Error::Message { kind: kind.to_owned(), message: error.to_string() })

@@ -48,6 +48,11 @@ impl Timestamp {
         self.0 >= PLAUSIBLE_MICROS_MIN
     }
 
+    /// Like [`Self::is_plausible`], for a timer or a message. There, the first millisecond is a way to say "at once".
+    pub(crate) fn is_plausible_as_due(self) -> bool {
+        self.0 <= 1000 || self.is_plausible()
+    }
+
     /// Refuses a time outside the range, instead of clamping it.
     pub(crate) fn try_from_micros(micros: impl TryInto<u64>) -> Result<Self, Error> {
         micros.try_into().ok().filter(|micros| *micros <= MICROS_MAX).map(Self).ok_or(Error)

@@ -189,13 +189,16 @@ impl<E: Entity> Kind for Erased<E> {
     fn due(&self, state: &State) -> Result<Option<(Timestamp, Command)>, Error> {
         let state = state.get::<E>()?;
         let due = contain(E::KIND, "due", || E::due(state))?;
+        if due.as_ref().is_some_and(|due| !due.at.is_plausible_as_due()) {
+            return Err(Error::EarlyTime { kind: E::KIND, function: "due" });
+        }
         Ok(due.map(|due| (due.at, Command::new(due.command).erasing(!E::ERASING.is_empty()))))
     }
 
     fn expires_at(&self, state: &State) -> Result<Option<Timestamp>, Error> {
         let state = state.get::<E>()?;
         match contain(E::KIND, "expires_at", || E::expires_at(state))? {
-            Some(at) if !at.is_plausible() => Err(Error::EarlyExpiry(E::KIND)),
+            Some(at) if !at.is_plausible() => Err(Error::EarlyTime { kind: E::KIND, function: "expires_at" }),
             expiry => Ok(expiry),
         }
     }

@@ -23,22 +23,6 @@ export function advise(name) {
   warn(parse(native.placeIn(rejectedAt)), text);
 }
 
-/** Below this time, which is in 1973, lie all usual durations, and all dates in seconds. */
-const PLAUSIBLE = 1e11;
-
-/**
- * Looks at the time of a timer or a message. 0 and 1 are ways to say "at once".
- * @type {(what: string, at: unknown, now: number, culprit: Function) => void}
- */
-export function adviseTime(what, at, now, culprit) {
-  if (typeof at !== "number" || at <= 1 || at >= PLAUSIBLE || now < PLAUSIBLE) return;
-  const cause = at < 1e9 ? "a duration; add it to a time from context.now" : "seconds; multiply it by 1000";
-  warn(
-    placeOf(culprit),
-    `${what} is due at once, because its at counts milliseconds since 1970, but looks like ${cause}`,
-  );
-}
-
 /**
  * Looks at a second argument of `cron`, where other libraries take a time zone. It is no error, because deployed kinds may have one.
  * @param {unknown} ignored

@@ -2,7 +2,7 @@
 // pass between here and Rust are described at `Function` in node/entity/src/script/engine.rs.
 
 import * as berth from "berth";
-import { advise, adviseTime, forgetRejection } from "berth/advice";
+import { advise, forgetRejection } from "berth/advice";
 // oxlint-disable-next-line import/no-unassigned-import -- It adds a global.
 import "berth/console";
 import { separateDefaults } from "berth/defaults";
@@ -256,9 +256,6 @@ function writeOutput(kind, state, input, decider, copy, decision, hasNewerFields
   // A refinement may read the clock.
   setTime(input[2]);
   if (messages !== undefined) {
-    if (isDevelopment && isArray(messages)) {
-      for (const message of messages) adviseTime(`a message of decide.${input[1]}`, message?.at, input[2], decider);
-    }
     const refused = refusedMessage(messages);
     if (refused !== undefined) json = writeDecision({ ...head, refused }, decider);
   }
@@ -277,7 +274,6 @@ function withTimes(json, kind, state, now) {
   }
   if (kind.due === undefined) return json;
   const timer = timeless(now, () => due(kind, state));
-  if (isDevelopment) adviseTime("the timer", parse(timer)?.at, now, kind.due);
   return `${json.slice(0, -1)},"due":${timer}}`;
 }
 

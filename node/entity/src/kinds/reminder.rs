@@ -67,7 +67,9 @@ impl Entity for Reminder {
     }
 
     fn due(state: &State) -> Option<Due<Command>> {
-        state.due_at.map(|time| Due::at(time, Command::Ring))
+        // A client may name any time in the past.
+        let at = |time: Timestamp| if time.is_plausible_as_due() { time } else { Timestamp::from_micros(0) };
+        state.due_at.map(|time| Due::at(at(time), Command::Ring))
     }
 }
 

@@ -91,7 +91,7 @@ pub(super) struct Sent {
     body: Box<RawValue>,
     answer: Option<String>,
     tag: Option<Box<RawValue>>,
-    at: Option<Millis>,
+    pub(super) at: Option<Millis>,
     #[serde(default, deserialize_with = "given")]
     if_exists: Option<bool>,
     #[serde(default)]
@@ -160,6 +160,23 @@ impl Millis {
 
     pub(super) fn time(self) -> Timestamp {
         Timestamp::from_micros(self.micros())
+    }
+
+    /// The likely mistake behind a time before March 1973.
+    pub(super) fn mistake(self) -> &'static str {
+        match self.micros() / 1000 {
+            0 => "it is 0 or less",
+            1..1_000_000_000 => "it looks like a duration; add it to a time from context.now",
+            _ => "it looks like seconds; multiply it by 1000",
+        }
+    }
+
+    /// Checks the member `at` of a timer or a message. The error is a sentence for the script's author.
+    pub(super) fn check_due(self, owner: &str) -> Result<(), String> {
+        match self.time().is_plausible_as_due() {
+            true => Ok(()),
+            false => Err(format!("the `at` of {owner} must be milliseconds since 1970, but {}", self.mistake())),
+        }
     }
 }
 

@@ -56,15 +56,11 @@ impl ScriptKind {
         };
         let millis: Option<Millis> = serde_json::from_str(json).map_err(|_| refused("it is not a number"))?;
 
-        let time = millis.map(Millis::time);
-        if let Some(early) = time.filter(|time| !time.is_plausible()) {
-            return Err(refused(match early.as_micros() / 1000 {
-                0 => "it is 0 or less",
-                1..1_000_000_000 => "it looks like a duration; add it to a time from context.now",
-                _ => "it looks like seconds; multiply it by 1000",
-            }));
+        if let Some(early) = millis.filter(|millis| !millis.time().is_plausible()) {
+            return Err(refused(early.mistake()));
         }
 
+        let time = millis.map(Millis::time);
         self.remember_expiry(stored, time.map_or(Expiry::Never, Expiry::At));
         Ok(time)
     }

@@ -418,6 +418,8 @@ impl ScriptKind {
             Error::TooLarge { .. } => error,
             error => self.mistake(function, in_script_terms(&error.to_string())),
         };
+        let mut times = sent.iter().filter_map(|sent| sent.at);
+        times.try_for_each(|at| at.check_due("a message")).map_err(|message| self.mistake(function, message))?;
         let messages: Result<Vec<_>, _> = sent.into_iter().map(|sent| sent.into_message(&self.code)).collect();
         let messages = messages.map_err(|error| self.mistake(function, format!("a message is invalid: {error}")))?;
         accepted.messages = check_messages(self.name, &messages, !accepted.events.is_empty()).map_err(placed)?;
@@ -432,6 +434,7 @@ impl ScriptKind {
     /// Reads the result of `due`.
     fn timer(&self, json: &str, newer: &Names) -> Result<Option<(Timestamp, Command)>, Error> {
         let Some(Timer { at, command, body }) = self.read("due", json)? else { return Ok(None) };
+        at.check_due("the timer").map_err(|message| self.mistake("due", message))?;
         let stripped = self.newer.strip_body(newer, (self.name, &command), body.get());
         let decoded = self.decode(&command, stripped.as_deref().unwrap_or(body.get()).as_bytes());
         let refused = |error| self.mistake("due", format!("the timer cannot run the command {command:?}: {error}"));

@@ -220,10 +220,7 @@ fn unlikely_times_get_a_warning_in_development() {
         std::mem::take(&mut *lines.0.lock())
     };
     let with = |more: &str| kind_with("() => set(1)", more);
-    let postpones = "() => ({ ...set(1), messages: [{ kind: 'a', id: 'y', command: 'go', at: 18e8 }] })";
     for (source, place, text) in [
-        (with("due: () => ({ at: 300000, command: 'go' })"), "a.ts:7:", "looks like a duration"),
-        (kind_with(postpones, ""), "a.ts:5:", "looks like seconds"),
         (with("initial: { n: new Date().getFullYear() }"), "a.ts:7:", "while modules load"),
         (with("evolve: { set: () => ({ n: new Date().getMonth() === 6 }) }"), "a.ts:7:", "at the present time"),
     ] {

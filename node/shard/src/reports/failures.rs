@@ -39,7 +39,7 @@ pub fn failure_of(error: &Error) -> Failure {
         | Error::Message { .. }
         | Error::TooLarge { .. }
         | Error::Family { .. }
-        | Error::EarlyExpiry(_)
+        | Error::EarlyTime { .. }
         | Error::Asks(_)
         | Error::Refused(_) => error.to_string(),
     };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_node_entity::testing::Scenario;
-use berth_node_entity::{Call, CallResult, Context, Decision, Due, Entity, Registry, Timestamp};
+use berth_node_entity::{Call, CallResult, Context, Decision, Due, Entity, Message, Registry, Timestamp};
 use berth_node_shard::messaging::agenda::{Rows, calls_of};
 use berth_node_shard::reads::reader::Error;
 use berth_node_storage::record::AgendaChange;
@@ -29,6 +29,7 @@ struct State {
     until: Option<Timestamp>,
     is_reminded: bool,
     owes: bool,
+    reminds_at: Option<Timestamp>,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -39,6 +40,8 @@ enum Command {
         seconds: u32,
     },
     HoldInWrongUnit,
+    RemindInWrongUnit,
+    SendInWrongUnit,
     Remind,
     Notify,
     Notified {
@@ -57,6 +60,7 @@ enum Event {
     Held { until: Timestamp },
     Reminded,
     Owed,
+    Scheduled { at: Timestamp },
 }
 
 impl<const PLACE: usize> Entity for Lease<PLACE> {
@@ -75,9 +79,15 @@ impl<const PLACE: usize> Entity for Lease<PLACE> {
         command: &Command,
         context: &Context<'_>,
     ) -> Result<Decision<Event, bool>, Self::Rejection> {
+        let early = Timestamp::from_micros(context.now.as_micros() / 1000);
         let event = match command {
             Command::Hold { seconds } => Event::Held { until: context.now + SECOND * *seconds },
-            Command::HoldInWrongUnit => Event::Held { until: Timestamp::from_micros(context.now.as_micros() / 1000) },
+            Command::HoldInWrongUnit => Event::Held { until: early },
+            Command::RemindInWrongUnit => Event::Scheduled { at: early },
+            Command::SendInWrongUnit => {
+                let message = Message::new("token", "b", "remind", json!({})).at(early);
+                return Ok(Decision::event(Event::Reminded).reply(true).send(message));
+            }
             Command::Remind if context.key.id() == "deaf" => return Ok(Decision::no_change().reply(false)),
             Command::Remind | Command::Notified { .. } => Event::Reminded,
             Command::Notify => {
@@ -94,12 +104,14 @@ impl<const PLACE: usize> Entity for Lease<PLACE> {
         match event {
             Event::Held { until } => state.until = Some(*until),
             Event::Reminded => state.is_reminded = true,
+            Event::Scheduled { at } => state.reminds_at = Some(*at),
             Event::Owed => state.owes = !state.owes,
         }
     }
 
     fn due(state: &State) -> Option<Due<Command>> {
-        state.until.filter(|_| !state.is_reminded).map(|until| Due::at(until - SECOND, Command::Remind))
+        let at = state.reminds_at.or(state.until.map(|until| until - SECOND));
+        at.filter(|_| !state.is_reminded).map(|at| Due::at(at, Command::Remind))
     }
 
     fn expires_at(state: &State) -> Option<Timestamp> {
@@ -246,7 +258,13 @@ async fn an_expiry_behind_a_guard_is_reported() {
 async fn a_wrong_unit_writes_nothing() {
     let stage = stage().await;
     hold(&stage, "token", "a", 2).await;
-    assert_eq!(stage.run(Ask::new("token", "a", "hold-in-wrong-unit", "{}")).await, Answered::refused(Code::Internal));
+    for command in ["hold-in-wrong-unit", "remind-in-wrong-unit", "send-in-wrong-unit"] {
+        assert_eq!(
+            stage.run(Ask::new("token", "a", command, "{}")).await,
+            Answered::refused(Code::Internal),
+            "{command}"
+        );
+    }
     assert_eq!(stored(&stage, "a"), (1, false));
 }
 

@@ -34,8 +34,6 @@ use crate::state::agenda::{self, Sending, Source, Sweep, TimerMark};
 
 /// Least time between two calls of one entity's timer.
 const CALLS_MICROS_MIN: u64 = berth_node_entity::erased::TIMER_INTERVAL_MIN.as_micros() as u64;
-/// Times up to this one are ways to say "at once".
-const AT_ONCE_MICROS_MAX: u64 = 1000;
 /// Interval at which a timer is tried while there is no room for its messages.
 const NO_ROOM_MICROS: u64 = 5 * 1_000_000;
 
@@ -324,15 +322,6 @@ fn move_timers(
     if let Some(at) = timers.after.map(Timestamp::as_micros).filter(|at| has_rung && *at <= now) {
         let mut earliest = basis.shard.setbacks.overdue_micros.lock();
         *earliest = Some(earliest.map_or(at, |earliest| earliest.min(at)));
-    }
-
-    let is_mistaken = timers.after.is_some_and(|at| at.as_micros() > AT_ONCE_MICROS_MAX && !at.is_plausible());
-    if is_mistaken && basis.shard.setbacks.early_timers.lock().insert(command.kind.name()) {
-        tracing::warn!(
-            kind = command.kind.name(),
-            "a timer rings at once, because its time looks like seconds or like a duration; due counts from 1970, in \
-             milliseconds in TypeScript, and in microseconds in Rust"
-        );
     }
 
     // Both removals precede both writes, because a timer and an expiry at the same time share their row.

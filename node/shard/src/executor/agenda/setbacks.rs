@@ -3,8 +3,6 @@
 
 use std::collections::VecDeque;
 
-use std::collections::BTreeSet;
-
 use parking_lot::Mutex;
 
 use berth_shared::key::EntityKey;
@@ -26,8 +24,6 @@ pub struct Setbacks {
     pub overdue_micros: Mutex<Option<u64>>,
     /// Names the first timer or postponed message that has failed, until the node takes it.
     pub failed_due: Mutex<Option<String>>,
-    /// The kinds for which the log has named an implausible time of a timer.
-    pub(super) early_timers: Mutex<BTreeSet<&'static str>>,
 }
 
 /// The last entities whose calls have lost their results, each with the time, the latest first.
