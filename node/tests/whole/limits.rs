@@ -12,6 +12,7 @@ use berth_node::entity::testing::Scenario;
 use berth_node::entity::{Context, Decision, Due, Entity, Message, Registry, Timestamp};
 use berth_shared::protocol::message::Response;
 use berth_shared::seam::Seams;
+use berth_testkit::http::ask;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -58,6 +59,7 @@ impl<const IS_CHILD: bool> Entity for Job<IS_CHILD> {
                 .iter()
                 .fold(decision, |decision, command| decision.send(Message::new("job", to, command, json!({})))),
             Order::Step if !self.is_repaired.load(Ordering::Relaxed) => Decision::events(vec![Order::Step; 5000]),
+            Order::Overfill if self.is_repaired.load(Ordering::Relaxed) => Decision::event(Order::SmallStep),
             Order::OverfillChild => {
                 context.run(Message::new("job.part", format!("{}/1", context.root()), "overfill", json!({})));
                 decision
@@ -157,13 +159,26 @@ async fn a_timer_is_retried_until_its_repair() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_full_receiver_drops_its_message() {
+async fn a_message_to_a_full_receiver_holds_up_no_other() {
     let site = Site::start().await;
     site.send("a", &["overfill", "small-step"]).await;
-    assert_eq!((site.steps().await, site.parked().await, site.finds("messages-dropped").await), (1, 0, true));
+    assert_eq!((site.steps().await, site.parked().await, site.finds("messages-dropped").await), (1, 1, false));
 
-    site.send("a", &["overfill-child"]).await;
-    assert_eq!(site.parked().await, 1);
+    // Later messages have overtaken it, so it does not run by itself.
+    site.repair().await;
+    assert_eq!((site.steps().await, site.parked().await), (1, 1));
+
+    let agenda = admin::json(&site.seams, "/v1/agenda").await;
+    let path = format!("/v1/agenda/{}", agenda["parked"][0]["id"].as_str().unwrap());
+    ask(&site.seams, "POST", ADMIN, &path, &[], "").await;
+    assert_eq!((site.steps().await, site.parked().await), (2, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_to_a_full_relative_keeps_its_place() {
+    let site = Site::start().await;
+    site.send("a", &["overfill-child", "small-step"]).await;
+    assert_eq!((site.steps().await, site.parked().await), (0, 2));
 }
 
 #[tokio::test(start_paused = true)]
@@ -190,8 +205,9 @@ fn a_large_step_fails_its_scenario() {
 }
 
 #[test]
-fn a_full_receiver_rejects_in_scenarios() {
+#[should_panic(expected = "a node would park this command or put it off: the state")]
+fn a_full_receiver_fails_its_scenario() {
     let scenario =
         Scenario::new(Job::<false>::default()).when("send", json!({ "to": "test", "commands": ["overfill"] }));
-    scenario.when_time_passes(Duration::from_secs(1)).then_rejected("too-large");
+    let _ = scenario.when_time_passes(Duration::from_secs(1));
 }

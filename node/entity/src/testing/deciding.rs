@@ -63,7 +63,7 @@ impl Runner {
         let Group { verdict, refuser, has_asked, relatives } = match self.decide(command, principal, &mut runs) {
             Ok(group) => group,
             Err(Halt::Failed(error @ erased::Error::TooLarge { .. })) => {
-                return self.exceed(&error, principal, is_answered, effects);
+                return Self::exceed(&error, is_answered, effects);
             }
             Err(Halt::Failed(error) | Halt::Unmigrated(error)) => return Err(error.into()),
             Err(Halt::Unindexed(key)) => {
@@ -86,7 +86,7 @@ impl Runner {
             }
         };
         let json = match family::settle(&*self.kind, self.life(), &mut accepted, None) {
-            Err(error @ erased::Error::TooLarge { .. }) => return self.exceed(&error, principal, is_answered, effects),
+            Err(error @ erased::Error::TooLarge { .. }) => return Self::exceed(&error, is_answered, effects),
             json => json?,
         };
         let mut changes = Vec::new();
@@ -124,16 +124,8 @@ impl Runner {
     }
 
     /// The outcome of a command that exceeds a limit. The test fails where a node would keep it for repaired code.
-    fn exceed(
-        &self,
-        limit: &erased::Error,
-        principal: &str,
-        is_answered: bool,
-        effects: &mut Effects,
-    ) -> Result<Outcome, Error> {
-        // A timer has no principal.
-        let is_message = !principal.is_empty() && self.running_result.is_none();
-        if is_answered || (is_message && limit.overfills_entity()) {
+    fn exceed(limit: &erased::Error, is_answered: bool, effects: &mut Effects) -> Result<Outcome, Error> {
+        if is_answered {
             Ok(effects.reject("too-large", limit.to_string()))
         } else {
             Err(Error::InvalidCall(limit.to_string()))

@@ -69,7 +69,7 @@ pub(super) struct Runner {
     pub(super) claims: ValueClaims,
     /// The details of the answer that runs next.
     pub(super) answer: Option<Box<Answer>>,
-    /// Set while the result of a call runs, which a limit parks: the time of that call's decision.
+    /// Set while the result of a call runs: the time of that call's decision.
     pub(super) running_result: Option<Timestamp>,
     /// True if the last command was rejected, but not by its own `decide`.
     pub(super) is_obstructed: bool,

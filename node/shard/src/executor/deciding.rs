@@ -140,7 +140,7 @@ impl Decider {
         if let Some(agenda) = &agenda {
             effects::check_room(&basis.shard, command, &agenda.rows)?;
         }
-        limits::check_limit(basis, &self.batches, command, &verdict)?;
+        limits::check_limit(basis, &self.batches, command, &verdict, time_micros)?;
         effects::report_unheard(&self.batches, command, &verdict);
         lifecycle::report_start(&view, command, &verdict);
 

@@ -3,6 +3,8 @@
 //! A kind's code sees a forgotten id as unused, at version 0. Only the records, and the messages and calls that name a version, are
 //! moved above the kind's [`Floor`].
 
+use bytes::Bytes;
+
 use berth_node_storage::record::{EventBody, RowSort, SUMMARY, Status};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
@@ -79,7 +81,9 @@ pub(super) fn erase_forgotten(
 /// True if a message for this entity is parked, postponed, or in its backlog.
 fn has_waiting_messages(basis: &Basis, key: &EntityKey) -> bool {
     let prefix = [RowSort::Parked.prefix(), key.as_str().as_bytes(), &[0]].concat();
-    let has_parked = basis.speculation.first_parked(&basis.shard.machine().agenda, &prefix).is_some();
+    let is_kept = |key: &Bytes| basis.speculation.has_row(key) != Some(false);
+    let has_parked = basis.shard.machine().agenda.parked_under(&prefix).any(is_kept)
+        || basis.speculation.rows_under(&prefix).next().is_some();
     let has_postponed = basis.shard.machine().agenda.postponed_tally().is_some_and(|tally| tally.has_receiver(key));
     has_parked || has_postponed || basis.has_backlog(key.as_str())
 }

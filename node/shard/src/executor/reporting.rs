@@ -95,7 +95,9 @@ impl Queued {
         report.set_enqueued(matches!(undecided, Undecided::Rows(rows) if rows.iter().any(joins)));
 
         let is_timer = matches!(self.internal(), Some(InternalCommand::Timer { .. }));
+        let shelves = |change: &AgendaChange| change.row.is_some() && agenda::is_shelved(&change.key);
         let (outcome, reason) = match undecided {
+            Undecided::Rows(rows) if rows.iter().any(shelves) => (Outcome::Parked, Some(Code::TooLarge.as_str())),
             Undecided::HeldBack(_) => {
                 (if is_timer { Outcome::Postponed } else { Outcome::Refused }, Some("back-pressure"))
             }

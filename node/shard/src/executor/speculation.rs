@@ -125,9 +125,9 @@ impl Speculation {
         self.rows.get(key).map(|(_, exists)| *exists)
     }
 
-    /// The first key of a parked message that begins with `prefix`, once everything in flight is applied.
+    /// The first key with this prefix of a parked message that holds up others, once everything in flight is applied.
     pub fn first_parked(&self, applied: &Agenda, prefix: &[u8]) -> Option<Bytes> {
-        let is_message = |key: &&Bytes| !agenda::is_of_call(key);
+        let is_message = |key: &&Bytes| agenda::is_in_order(key);
         let kept = applied.parked_under(prefix).filter(is_message).find(|key| self.has_row(key) != Some(false));
         kept.into_iter().chain(self.rows_under(prefix).find(is_message)).min().cloned()
     }

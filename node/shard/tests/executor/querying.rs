@@ -325,7 +325,6 @@ fn a_scenario_refuses_an_array_beyond_its_index() {
     let stay = || Scenario::new(wards::Level::<2, 1>).relatives(&wards::kinds::<1>());
     stay().when("tag", json!({ "count": 256 })).then_accepted();
     stay().when("tag", json!({ "count": 257 })).then_rejected("too-large");
-    stay().when_message("ward/test", "tag", json!({ "count": 257 })).then_rejected("too-large");
 }
 
 /// Plants one bug, and simulates nothing else.

@@ -342,7 +342,7 @@ async fn reactions_hear_of_one_deletion() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_state_drops_messages_and_keeps_timers() {
+async fn a_full_state_keeps_messages_and_timers() {
     let stage = Stage::leading_with(running(Swelling)).await;
     start_relay(&stage);
     stage.run(Ask::increment("a")).await;
@@ -353,8 +353,7 @@ async fn a_full_state_drops_messages_and_keeps_timers() {
     receive(&stage, 0, 1, &addition(1, ""));
     stage.apply_all().await;
     assert_eq!(stopped(), (1, 1));
-    assert_eq!(stage.shard.machine().agenda.parked(), 0, "it would hold up later messages");
-    assert!(stage.shard.setbacks.dropped_messages.get().is_some());
+    assert_eq!(stage.shard.machine().agenda.parked(), 1);
 
     pass(&stage, Duration::from_secs(120)).await;
     assert!(stopped().0 > 1, "the timer is retried");

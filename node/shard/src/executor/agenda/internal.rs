@@ -237,10 +237,10 @@ fn check_answer(basis: &Basis, internal: &InternalCommand, loaded: &Loaded) -> R
     if erased.max(replaced) >= Some(asked) { Err(Undecided::Discarded) } else { Ok(()) }
 }
 
-/// Keeps a message behind the parked ones between the same two entities. The results of calls have no order.
+/// Keeps a message behind the parked ones between the same two entities.
 fn check_order(basis: &Basis, internal: &InternalCommand) -> Result<(), Undecided> {
-    let is_result = internal.settles().is_some_and(|key| agenda::is_of_call(key));
-    let Some(envelope) = internal.envelope().filter(|_| !is_result) else { return Ok(()) };
+    let is_in_order = internal.settles().is_none_or(|key| agenda::is_in_order(key));
+    let Some(envelope) = internal.envelope().filter(|_| is_in_order) else { return Ok(()) };
     // A postponed message that could not join the backlog yet stays where it is.
     if internal.settles().is_some_and(|key| agenda::read_due(key).is_some()) && basis.has_backlog(&envelope.to) {
         return Err(Undecided::Refused(Code::InProgress, "its receiver has a backlog"));

@@ -7,6 +7,7 @@ use berth_node_storage::record::Status;
 use berth_shared::problem::Code;
 
 use crate::Shard;
+use crate::executor::agenda::internal::to_store;
 use crate::executor::basis::Basis;
 use crate::executor::command::Command;
 use crate::executor::failures::script_failed;
@@ -21,6 +22,7 @@ pub(in crate::executor) fn check_limit(
     batches: &Batches,
     command: &Command,
     verdict: &Verdict,
+    time_micros: u64,
 ) -> Result<(), Undecided> {
     let Some(internal) = command.internal.as_ref().filter(|_| verdict.outcome.status == Status::TooLarge) else {
         return Ok(());
@@ -40,7 +42,7 @@ pub(in crate::executor) fn check_limit(
         script_failed(basis, command, erased::Error::Script { kind: command.kind.name(), failure });
     }
 
-    if command.envelope().is_some_and(|envelope| must_drop(&basis.shard, envelope, row, verdict)) {
+    if command.envelope().is_some_and(|envelope| must_drop(&basis.shard, envelope, row)) {
         batches.stopped_messages.increment();
         basis.shard.setbacks.dropped_messages.note(command.key.kind(), basis.seams.clock.now());
         tracing::warn!(id, entity, cause, "a message is dropped, because of a limit");
@@ -50,24 +52,32 @@ pub(in crate::executor) fn check_limit(
     if id.is_some() && !row.is_some_and(agenda::is_parked) {
         batches.stopped_messages.increment();
     }
+
+    // A later message may be the one that makes room in the entity.
+    let must_yield = verdict.overfills_entity && row.is_none_or(agenda::is_in_order);
+    if let Some(envelope) = to_store(internal, time_micros).filter(|_| must_yield) {
+        tracing::warn!(
+            id,
+            entity,
+            cause,
+            "a message is parked until an operator retries it, because its receiver is full"
+        );
+        return Err(Undecided::Rows(internal.settled_with(Some(agenda::shelve(&envelope, internal.number())))));
+    }
     tracing::warn!(id, entity, cause, "a message is parked or a timer is put off, because of a limit");
     Err(Undecided::Failed(Code::Internal, "it exceeds a limit"))
 }
 
 /// True if keeping the message would stop other work. `row` is its key in the agenda, unless it arrives just now.
-fn must_drop(shard: &Shard, envelope: &Envelope, row: Option<&[u8]>, verdict: &Verdict) -> bool {
-    // Nobody could fetch the result of a call again, and nothing waits behind it.
-    if row.is_some_and(agenda::is_of_call) {
+fn must_drop(shard: &Shard, envelope: &Envelope, row: Option<&[u8]>) -> bool {
+    // Nothing waits behind the result of a call, or behind a shelved message.
+    if !row.is_none_or(agenda::is_in_order) {
         return false;
-    }
-    // A later message may be the one that makes room in the entity.
-    if verdict.overfills_entity {
-        return true;
     }
 
     // A full agenda would refuse commands in the whole cluster. A message that is parked already takes more room
     // only through those that queue up behind it.
     let (machine, between) = (shard.machine(), agenda::parked_between(&envelope.to, &envelope.from));
-    let holds_up_others = machine.agenda.parked_under(&between).nth(1).is_some();
+    let holds_up_others = machine.agenda.parked_under(&between).filter(|key| agenda::is_in_order(key)).nth(1).is_some();
     machine.agenda.is_half_full && (holds_up_others || !row.is_some_and(agenda::is_parked))
 }

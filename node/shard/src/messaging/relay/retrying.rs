@@ -6,7 +6,7 @@ use berth_shared::backoff::Backoff;
 use futures_util::future::join_all;
 
 use super::{CALLS_MAX, OutboxRelay, PAUSE_MIN};
-use crate::state::agenda::{Rows, is_of_call};
+use crate::state::agenda::{Rows, is_in_order, is_shelved};
 
 /// Pause after a page of parked messages of which none could be handled, and the longest one between two rounds.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -58,12 +58,17 @@ impl OutboxRelay {
             let rows = self.shard.agenda_page(Rows::parked(&after), CALLS_MAX).await;
             let Some((last, _)) = rows.last() else { return has_moved };
             after = last.to_vec();
-            let calls: Vec<_> = rows.iter().filter_map(|(key, row)| self.internal.again(key, row)).collect();
+            if rows.iter().all(|(key, _)| is_shelved(key)) {
+                continue;
+            }
+
+            let retried = rows.iter().filter(|(key, _)| !is_shelved(key));
+            let calls: Vec<_> = retried.filter_map(|(key, row)| self.internal.again(key, row)).collect();
             if join_all(calls).await.contains(&Ok(true)) {
                 has_moved = true;
             } else {
-                // The highest number skips the rest between the same two entities, which must wait anyway. Results have no order.
-                if let Some(number) = after.last_chunk_mut().filter(|_| !is_of_call(last)) {
+                // The highest number skips the rest between the same two entities, which must wait anyway.
+                if let Some(number) = after.last_chunk_mut().filter(|_| is_in_order(last)) {
                     *number = u128::MAX.to_be_bytes();
                 }
                 self.seams().spawner.sleep(RETRY_PAUSE_MIN).await;

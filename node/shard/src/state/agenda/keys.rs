@@ -6,7 +6,11 @@ use berth_node_storage::record::{AgendaChange, MessageNumber, RowSort, agenda_en
 use berth_shared::key::EntityKey;
 use berth_shared::part::{Part, PartId};
 
+use super::call_rows::is_of_call;
 use super::envelope::{Envelope, key_of};
+
+/// Set in the number of a parked message that is [shelved](shelve). Release 0.7.0 takes it for an ordinary one.
+const SHELVED_PLACE: u128 = 1 << 28;
 
 pub(super) fn sent_key(part: PartId, number: MessageNumber) -> Bytes {
     [RowSort::Sent.prefix(), &part.0.to_be_bytes(), &number.0.to_be_bytes()].concat().into()
@@ -145,6 +149,20 @@ pub fn park(envelope: &Envelope, number: MessageNumber) -> AgendaChange {
     AgendaChange { key: key.into(), row: Some(envelope.write()) }
 }
 
+/// Parks a message so that it holds up no other. Those overtake it, so only an operator retries it.
+pub fn shelve(envelope: &Envelope, number: MessageNumber) -> AgendaChange {
+    park(envelope, MessageNumber(number.0 | SHELVED_PLACE))
+}
+
+pub fn is_shelved(key: &[u8]) -> bool {
+    is_parked(key) && number_of(key).is_some_and(|number| number.0 & SHELVED_PLACE != 0)
+}
+
+/// False for the rows that keep no order with the messages between their entities: calls, their results, and shelved messages.
+pub fn is_in_order(key: &[u8]) -> bool {
+    !is_of_call(key) && !is_shelved(key)
+}
+
 /// Prefix of the keys of parked messages between two entities.
 pub fn parked_between(to: &str, from: &str) -> Vec<u8> {
     [RowSort::Parked.prefix(), to.as_bytes(), &[0], from.as_bytes(), &[0]].concat()
@@ -174,5 +192,9 @@ mod tests {
         }
         assert_eq!((read_due(&timer), read_due(&postponed.key), read_due(&parked.key)), (Some(9), Some(9), None));
         assert!(postponed.key < super::timer(10, &account));
+
+        let shelved = shelve(&envelope, number).key;
+        assert_eq!(shelved, [&parked.key[..parked.key.len() - 4], b"\x10\0\0\x02"].concat());
+        assert!(is_shelved(&shelved) && !is_in_order(&shelved) && is_in_order(&parked.key));
     }
 }

@@ -39,8 +39,8 @@ pub use floor::{Floor, forgotten, forgotten_by, read_forgotten};
 pub use hold::Hold;
 pub use index::{Agenda, Lateness};
 pub use keys::{
-    Rows, entity_of, erasure, is_foreign, is_parked, number_of, park, parked_between, postpone, put_off, read_due,
-    read_erasure, read_sent, received_key, timer,
+    Rows, entity_of, erasure, is_foreign, is_in_order, is_parked, is_shelved, number_of, park, parked_between,
+    postpone, put_off, read_due, read_erasure, read_sent, received_key, shelve, timer,
 };
 pub use received::ReceivedNumbers;
 pub(crate) use received::overlapping;
