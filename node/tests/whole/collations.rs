@@ -92,6 +92,7 @@ async fn queries_compare_by_the_declared_type() {
         (r#"where=fee:in:[0.1,"0.20"]&order=at"#, "nine ten"),
         ("where=town:has:Z%C3%BCrich", "nine"),
         ("where=town:has:istanbul", "ten"),
+        ("where=town:search:%E2%80%AAistan%E2%80%8Bbul", "ten"),
         ("where=town:has:%EC%84%9C%EC%9A%B8", "later"),
         ("where=lines.sku:eq:tea", "nine"),
         ("where=lines[].sku:eq:tea", "nine"),

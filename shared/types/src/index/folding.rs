@@ -1,5 +1,7 @@
 //! Removes the differences between texts that a search ignores. No row stores a folded text, so these rules may improve. Pure.
 
+use icu_properties::CodePointSetData;
+use icu_properties::props::DefaultIgnorableCodePoint;
 use unicode_normalization::UnicodeNormalization;
 use unicode_normalization::char::is_combining_mark;
 
@@ -13,7 +15,7 @@ const DIAERESIS: char = '\u{308}';
 pub(super) enum Folding {
     /// That of `has`: case and the Unicode form.
     Case,
-    /// That of `search`: also accents, apostrophes, and the shapes of dashes and quotation marks.
+    /// That of `search`: also accents, apostrophes, invisible characters, and the shapes of dashes and quotation marks.
     Spelling,
 }
 
@@ -74,17 +76,16 @@ fn is_accent(mark: char, letter: char) -> bool {
         // Cyrillic has marks of stress, and `ё` is often written as `е`. But `й`, `ї` and `ѓ` are letters of their own.
         ('г' | 'к', ACUTE) => false,
         ('\u{400}'..='\u{52f}', _) => matches!((letter, mark), (_, GRAVE | ACUTE) | ('е', DIAERESIS)),
-        // The accents of Latin and Greek, the points of Hebrew, the vowels and hamzas of Arabic, and variation selectors.
-        _ => matches!(
-            mark,
-            '\u{300}'..='\u{36f}' | '\u{591}'..='\u{5c7}' | '\u{64b}'..='\u{65f}' | '\u{670}' | '\u{fe00}'..='\u{fe0f}'
-        ),
+        // The accents of Latin and Greek, the points of Hebrew, and the vowels and hamzas of Arabic.
+        _ => matches!(mark, '\u{300}'..='\u{36f}' | '\u{591}'..='\u{5c7}' | '\u{64b}'..='\u{65f}' | '\u{670}'),
     }
 }
 
-/// True for the characters that serve as apostrophes, the soft hyphen, and the stroke that stretches an Arabic word.
+/// True for the characters that serve as apostrophes, the stroke that stretches an Arabic word, and the characters
+/// that are never shown, such as joiners, marks of direction and the soft hyphen.
 fn is_left_out(character: char) -> bool {
-    matches!(character, '\'' | '`' | '´' | '‘' | '’' | '‛' | 'ʻ' | 'ʼ' | '′' | '＇' | '\u{ad}' | '\u{640}')
+    matches!(character, '\'' | '`' | '´' | '‘' | '’' | '‛' | 'ʻ' | 'ʼ' | '′' | '＇' | '\u{640}')
+        || (!character.is_ascii() && CodePointSetData::new::<DefaultIgnorableCodePoint>().contains(character))
 }
 
 /// The letters and punctuation for which a keyboard has a plain form, although Unicode does not decompose them.
@@ -99,6 +100,9 @@ fn as_typed(character: char) -> Option<&'static str> {
         'œ' => "oe",
         'ŧ' => "t",
         'þ' => "th",
+        // Persian and Arabic keyboards write yeh and kaf with different code points.
+        '\u{649}' | '\u{6cc}' => "\u{64a}",
+        '\u{6a9}' => "\u{643}",
         '\u{2010}'..='\u{2015}' | '\u{2212}' => "-",
         '“' | '”' | '„' | '«' | '»' => "\"",
         _ => return None,

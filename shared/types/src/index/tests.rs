@@ -135,6 +135,25 @@ fn a_cycle_of_references_ends_the_search() {
     assert!(TypedField::new(&schema, "a.b").is_ok_and(|field| field.types.text));
 }
 
+#[test]
+fn a_search_finds_texts_that_look_the_same() {
+    let finds = |words: &str, text: &str| {
+        let condition = Condition { field: "name".to_owned(), operator: Operator::Search, value: Value::text(words) };
+        condition.holds(&Value::text(text))
+    };
+    for (one, other) in [
+        ("\u{202a}+49 30\u{202c}", "+49 30"),
+        ("\u{feff}Mil\u{ad}ler\u{200b}", "Miller"),
+        ("\u{2764}\u{fe0f}", "\u{2764}"),
+        ("\u{628}\u{200c}\u{647}", "\u{628}\u{647}"),
+        ("\u{639}\u{644}\u{6cc}", "\u{639}\u{644}\u{64a}"),
+        ("\u{6a9}\u{645}", "\u{643}\u{645}"),
+    ] {
+        assert!(finds(one, other) && finds(other, one), "{one:?}");
+    }
+    assert!(!finds("Miller\u{200b}", "Muller"));
+}
+
 fn numbers() -> impl Strategy<Value = Number> {
     prop_oneof![
         any::<i64>().prop_map(|integer| Number::Integer(integer.into())),
