@@ -12,7 +12,8 @@ from harness.client import Address
 
 FOLDER = Path(__file__).resolve().parent
 PROTOCOL = "2026-07-28"
-NO_ERRORS = (None, "not-found", "deleted", "overloaded")
+READS = ("get", "history", "find", "totals")
+EXPECTED_OF_READS = ("not-found", "deleted", "overloaded")
 
 
 def api_keys(**roles: list[str]) -> str:
@@ -83,5 +84,6 @@ class Official:
         result = self.send({"do": "call", "name": tool, "arguments": arguments})
         assert "content" in result, result
         content = json.loads(result["content"][0]["text"])
-        assert content == result["structuredContent"] and result["isError"] == (content.get("code") not in NO_ERRORS), result
+        is_error = "code" in content and not (tool in READS and content["code"] in EXPECTED_OF_READS)
+        assert content == result["structuredContent"] and result["isError"] == is_error, result
         return content

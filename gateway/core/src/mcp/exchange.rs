@@ -257,11 +257,12 @@ impl Exchange {
     }
 }
 
-/// True for an outcome that no correction of the call would change. It does not count as an error, because frameworks allow a
-/// model only a few of those before they end its run.
+/// True for an outcome of a read that no correction of the call would change. It does not count as an error, because
+/// frameworks allow a model only a few of those before they end its run. A refused command always counts, because a
+/// program would otherwise take it for applied.
 fn is_expected(tool: Tool<'_>, code: ProblemCode) -> bool {
     match code {
-        ProblemCode::Shared(Code::Overloaded) => true,
+        ProblemCode::Shared(Code::Overloaded) => !matches!(tool, Tool::Command { .. }),
         ProblemCode::Shared(Code::NotFound | Code::Deleted) => matches!(tool, Tool::Get | Tool::History),
         _ => false,
     }

@@ -112,7 +112,7 @@ async fn quotes_are_forgiven_and_unions_explained() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn expected_outcomes_are_no_errors() {
+async fn expected_outcomes_of_reads_are_no_errors() {
     let cluster = start(&["ticket"], 3).await;
     let agent = Caller(&cluster, "agent");
     let result = async |tool, arguments| agent.call_at("/mcp", tool, arguments).await.json()["result"].take();
@@ -128,7 +128,9 @@ async fn expected_outcomes_are_no_errors() {
 
     let close = json!({ "id": "acme/a", "version": 0 });
     let limited = result("ticket_close", close.clone()).await;
-    assert_eq!(json!([limited["isError"], limited["structuredContent"]["code"]]), json!([false, "overloaded"]));
+    assert_eq!(json!([limited["isError"], limited["structuredContent"]["code"]]), json!([true, "overloaded"]));
+    let read = result("get", json!({ "kind": "ticket", "id": "a" })).await;
+    assert_eq!(json!([read["isError"], read["structuredContent"]["code"]]), json!([false, "overloaded"]));
     assert!(limited["structuredContent"]["retryAfterSeconds"].as_u64() > Some(0));
     assert_eq!(Caller(&cluster, "acme").status("GET ticket/acme%2Fa").await, 404);
     assert!(agent.tool_names("/mcp").await.contains(&"get".to_owned()));
