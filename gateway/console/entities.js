@@ -282,17 +282,7 @@ function chip(condition, href) {
  * @param {Page} page
  * @returns {Child}
  */
-function results(kind, page) {
-  const advice = (page.warnings ?? []).map((warning) => h("div.notice.warn", { role: "status" }, warning));
-  return [advice, matches(kind, page)];
-}
-
-/**
- * @param {string} kind
- * @param {Page} page
- * @returns {Child}
- */
-function matches(kind, { entities, next, unreadable }) {
+function results(kind, { entities, next, unreadable }) {
   const { params } = current();
   if (!entities.length && !next && !unreadable) {
     return params.size

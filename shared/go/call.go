@@ -151,7 +151,6 @@ func (c *Client) attempt(ctx context.Context, call *call, index int32, left time
 		if failed != nil {
 			return failed
 		}
-		c.warnings.log(c.config.Logger, body)
 		if err := parse(response, body); err != nil {
 			return cmp.Or(mismatch(err), foreign(err))
 		}

@@ -58,7 +58,6 @@ type gateways struct {
 	current atomic.Int32
 	// numbering has the kind, id and sender of each running call that has a sequence number.
 	numbering sync.Map
-	warnings  warnings
 
 	// lifetime ends with Close. No member is added after that.
 	lifetime     context.Context

@@ -70,7 +70,6 @@ func watchResults[T any](ctx context.Context, c *Client, request *call, parse fu
 				return nil
 			}
 			last = data
-			c.warnings.log(c.config.Logger, data)
 			result, err := parse(data)
 			return deliver(result, err, yield)
 		})

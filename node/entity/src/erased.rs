@@ -57,11 +57,6 @@ pub trait Kind: fmt::Debug + Send + Sync {
     /// The JSON Schema of the state.
     fn state_schema(&self) -> &serde_json::Value;
 
-    /// True for a kind of a strict deployment.
-    fn is_strict(&self) -> bool {
-        self.script().is_some_and(|script| script.definition().is_strict)
-    }
-
     /// [`Entity::STATE_VERSION`].
     fn state_version(&self) -> u32;
 

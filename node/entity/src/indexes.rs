@@ -2,7 +2,6 @@
 //! entity's rows. Storing the rows is up to the shard.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use smallvec::SmallVec;
 
@@ -57,8 +56,6 @@ pub struct Declared {
     /// The places of the array fields in `with`.
     lists: Vec<usize>,
     checks: Checks,
-    /// Set once the log has a warning about a decision's query of this index.
-    has_warned: Arc<AtomicBool>,
 }
 
 /// A limit that keeps an entity out of an index with arrays.
@@ -134,8 +131,7 @@ impl Indexes {
             false => layout.stored().rows_hash(&source, state_version),
             true => layout.stored().array_rows_hash(&source, state_version),
         };
-        let declared =
-            Declared { definition, name: None, hash, layout, slots, array, lists, checks, has_warned: Arc::default() };
+        let declared = Declared { definition, name: None, hash, layout, slots, array, lists, checks };
         self.declared.push(declared);
         Ok(self.declared.len() - 1)
     }
@@ -285,11 +281,6 @@ fn find_arrays(layout: &Layout) -> Result<(Option<usize>, Vec<usize>), Cause> {
 }
 
 impl Declared {
-    /// True only at the first call, so that a warning for each command does not flood the log.
-    pub(crate) fn is_first_warning(&self) -> bool {
-        !self.has_warned.swap(true, Ordering::Relaxed)
-    }
-
     /// The field of `on` that leads into an array, if there is one. An entity then has any number of rows, and otherwise one with
     /// its values, one that marks it as unreadable, or both.
     pub fn array_field(&self) -> Option<&str> {

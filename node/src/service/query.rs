@@ -9,7 +9,7 @@ use berth_shared::part::PartId;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::Response;
 use berth_shared::protocol::peer::Reply;
-use berth_shared::protocol::query::{Answer, Catalog, Coverage, Includes, Paging, Request, STRICT_KEYWORD, Selection};
+use berth_shared::protocol::query::{Answer, Catalog, Coverage, Includes, Paging, Request, Selection};
 use berth_shared::protocol::views::{VIEWERS_MAX, ViewId, Viewer};
 use berth_shared::seam::BootInstant;
 use tracing::Instrument;
@@ -76,8 +76,6 @@ impl Service {
             Request::Catalog { kind } => {
                 let schema =
                     user.as_ref().map_or_else(|| schema.to_string(), |user| user.access.query_schema().to_owned());
-                let is_strict = registry.get(&kind).is_some_and(|kind| kind.is_strict());
-                let schema = if is_strict { marked_as_strict(schema) } else { schema };
                 self.catalog(&kind, schema, user, deadline, reply);
             }
             Request::Page { selection, paging } => {
@@ -236,13 +234,6 @@ impl Audience {
 /// True if two users who may both run this query can get different answers. Totals have only the fields that they name.
 pub(super) fn differs_by_reader(request: &Request, user: &EndUser) -> bool {
     matches!(request, Request::Page { .. } | Request::PageWith { .. }) && user.access.adds_fields()
-}
-
-/// A schema that is no object has no field of times, so it needs no mark.
-fn marked_as_strict(schema: String) -> String {
-    let Ok(serde_json::Value::Object(mut members)) = serde_json::from_str(&schema) else { return schema };
-    members.insert(STRICT_KEYWORD.to_owned(), true.into());
-    serde_json::Value::Object(members).to_string()
 }
 
 /// True for an end user who may read only some entities of the kind.

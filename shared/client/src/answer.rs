@@ -21,9 +21,6 @@ pub struct Outcome {
     /// True if the wait of `until` has ended before the state met the conditions.
     #[serde(skip)]
     pub pending: bool,
-    /// Advice about ambiguous conditions of `until`.
-    #[serde(default)]
-    pub warnings: Vec<String>,
     /// The entity's version after it.
     pub version: u64,
     /// Set after a restore or a recovery, which may give a version's number to other data. Send it with the version.
@@ -60,9 +57,6 @@ pub struct State {
     /// True if the wait of `until` has ended before the state met the conditions. The state is null if there is none yet.
     #[serde(skip)]
     pub pending: bool,
-    /// Advice about ambiguous conditions of `until`.
-    #[serde(default)]
-    pub warnings: Vec<String>,
     pub version: u64,
     /// Set after a restore or a recovery, which may give a version's number to other data. Send it with the version.
     #[serde(skip)]
@@ -171,8 +165,8 @@ pub(crate) fn state(answer: &Answer) -> Result<State, Error> {
     let lag = lag.map(Duration::from_millis);
     let history = history_of_tag(&answer.headers);
     if answer.is_pending {
-        let Outcome { version, state, warnings, .. } = json(answer)?;
-        return Ok(State { pending: true, warnings, version, history, state: state.unwrap_or_default(), lag });
+        let Outcome { version, state, .. } = json(answer)?;
+        return Ok(State { pending: true, version, history, state: state.unwrap_or_default(), lag });
     }
     Ok(State { history, lag, ..json(answer)? })
 }

@@ -89,9 +89,6 @@ pub struct Matches {
     /// Not 0 if entities may be left out, because their states cannot be read or their indexed arrays are too large.
     #[serde(default)]
     pub unreadable: u64,
-    /// Advice about ambiguous conditions.
-    #[serde(default)]
-    pub warnings: Vec<String>,
 }
 
 /// An entity that a query found.
@@ -131,9 +128,6 @@ pub struct Totals {
     /// As in [`Matches`].
     #[serde(default)]
     pub unreadable: u64,
-    /// Advice about ambiguous conditions.
-    #[serde(default)]
-    pub warnings: Vec<String>,
 }
 
 /// The totals of one group. The maps are by field, and have the fields that were asked for.

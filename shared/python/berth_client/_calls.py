@@ -23,7 +23,7 @@ from ._options import (
     TotalsOptions,
     WriteOptions,
 )
-from ._results import Event, FeedPage, Match, Outcome, Snapshot, Written, log_warnings, members, page_of
+from ._results import Event, FeedPage, Match, Outcome, Snapshot, Written, members, page_of
 
 LOG = logging.getLogger("berth_client")
 WAIT_MAX = 30
@@ -186,7 +186,6 @@ def _trace_header(options: ReadOptions | WriteOptions) -> dict[str, str]:
 
 
 def _members(head: Head, answer: Any) -> dict[str, Any]:
-    log_warnings(answer)
     return members(answer) | {"history": _tag(head)[1], "pending": head.status == 202}
 
 

@@ -1,7 +1,5 @@
 """The results of calls. States, replies and events stay as JSON gives them, so unknown fields and values are kept."""
 
-import functools
-import logging
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Annotated, Any, Generic, Literal, NotRequired, TypedDict, TypeVar, cast
@@ -136,17 +134,6 @@ class FeedPage:
     """Set if the cursor has passed a restore or a recovery, which may have lost events after this time."""
 
 
-def log_warnings(answer: Mapping[str, Any]) -> None:
-    """Logs the gateway's advice about ambiguous conditions."""
-    for warning in answer.get("warnings", ()):
-        _log_once(warning)
-
-
-@functools.lru_cache(maxsize=64)
-def _log_once(warning: str) -> None:
-    logging.getLogger("berth_client").warning("%s", warning)
-
-
 def members(item: Mapping[str, Any]) -> dict[str, Any]:
     """The fields of `Update` in an object of an answer."""
     named = {"kind": item["kind"], "id": item["id"], "version": item["version"]}
@@ -154,7 +141,6 @@ def members(item: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def page_of(answer: Mapping[str, Any]) -> Page[Any]:
-    log_warnings(answer)
     included: dict[tuple[str, str], Update[Any]] = {
         (item["kind"], item["id"]): Update(**members(item)) for item in answer.get("included", ())
     }
@@ -164,6 +150,5 @@ def page_of(answer: Mapping[str, Any]) -> Page[Any]:
 
 
 def totals_of(answer: Mapping[str, Any]) -> Totals:
-    log_warnings(answer)
     groups = [Total(one["key"], one["count"], one.get("sum", {}), one.get("min", {}), one.get("max", {})) for one in answer["groups"]]
     return Totals(groups, answer.get("unreadable", 0))

@@ -227,8 +227,8 @@ async function send(transport, target, body, options) {
     return { result: { ok: false, rejected: reason ?? "rejected", detail, idempotencyKey: call.idempotencyKey } };
   }
   const { idempotencyKey } = call;
-  const { id, version, reply, state, warnings } = answer.body;
-  const extra = { ...(target.entity ? {} : { id }), ...(warnings && { warnings }), ...pendingOf(answer), ...historyOf(answer.headers) };
+  const { id, version, reply, state } = answer.body;
+  const extra = { ...(target.entity ? {} : { id }), ...pendingOf(answer), ...historyOf(answer.headers) };
   const path = () => (target.entity ? target.path.slice(0, -1) : entityPath(target.path[1], id));
   const later = answer.hasSkippedWait ? await waitAfter(transport, path(), version, options) : {};
   return { result: { ok: true, version, reply, state, idempotencyKey, replayed: isReplayed(answer), ...extra, ...later }, settling: answer.settling };

@@ -361,8 +361,6 @@ export interface Pages<Kind extends KindShape = AnyKind> {
   loadingMore: boolean;
   /** Present if entities may be left out, as in a `Page`. */
   unreadable?: number;
-  /** Advice about ambiguous conditions. */
-  warnings?: string[];
 }
 
 /** A command or a creation of this client whose effect a list does not have yet. `command` tells the type of `body`. */
@@ -452,8 +450,6 @@ export interface Snapshot<Kind extends KindShape = AnyKind> {
   state: Kind["state"];
   /** Set if the state does not meet `until` yet. */
   pending?: true;
-  /** Advice about ambiguous conditions of `until`. */
-  warnings?: string[];
 }
 
 export interface Written {
@@ -473,8 +469,6 @@ export interface Accepted<Kind extends KindShape = AnyKind> extends Written {
   state?: Kind["state"];
   /** Set if the state does not meet `until` yet. The command has been applied all the same. */
   pending?: true;
-  /** Advice about ambiguous conditions of `until`. */
-  warnings?: string[];
 }
 
 export interface Rejected<Code extends string = string> {
@@ -601,8 +595,6 @@ export interface Page<Kind extends KindShape = AnyKind> {
   next: string | null;
   /** Present if entities may be left out, because their states or indexed values cannot be read. */
   unreadable?: number;
-  /** Advice about ambiguous conditions. */
-  warnings?: string[];
 }
 
 export interface QueryAllOptions {
@@ -631,8 +623,6 @@ export interface Totals<Decimals extends string = never> {
     max?: Record<string, Value>;
   }[];
   unreadable?: number;
-  /** Advice about ambiguous conditions. */
-  warnings?: string[];
 }
 
 // The change feed

@@ -337,7 +337,6 @@ class List {
       hasMore: this.#hasMore,
       loadingMore: this.#wanted > this.#loaded,
       ...(unreadable > 0 && { unreadable }),
-      ...(results[0]?.warnings && { warnings: results[0].warnings }),
     };
   }
 }

@@ -56,7 +56,6 @@ export async function* queryAll(transport, kind, options) {
   do {
     const { body: page } = await transport.call(queryCall(kind, { ...query, cursor }), query);
     guard();
-    if (cursor === query.cursor) for (const warning of page.warnings ?? []) console.warn(`berth: ${warning}`);
     if (page.unreadable && !isTold) {
       isTold = true;
       onUnreadable(page.unreadable);

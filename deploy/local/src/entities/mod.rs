@@ -292,9 +292,6 @@ impl Find {
             None => query.ascending(order),
         });
         let page = cursor.into_iter().fold(query, berth_client::Query::cursor).await?;
-        for warning in page.warnings.iter().filter(|_| is_first) {
-            eprintln!("berth: {warning}");
-        }
         if is_first && page.unreadable > 0 {
             eprintln!("berth: {} entities are left out, because the index cannot read them", page.unreadable);
         }

@@ -1,8 +1,7 @@
-//! An ambiguous bound in every place that takes a condition, over every protocol: a strict project refuses it, and any other
-//! gets a warning.
+//! An ambiguous bound is refused in every place that takes a condition, over every protocol.
 
 use berth_gateway::grpc::protobuf as pb;
-use berth_node::entity::script::{Modules, STRICT_MODULE};
+use berth_node::entity::script::Modules;
 use berth_shared::auth::ApiKey;
 use berth_shared::views::deployment_view::Upload;
 use berth_testkit::socket::Socket;
@@ -26,14 +25,8 @@ const SALE: &str = r#"{"at":"2040-06-29T12:00:00Z","name":"Joe’s Café"}"#;
 const BOUND: &str = "at:le:2040-06-30";
 const ADVICE: &str = "write at:lt:2040-07-01 to include it";
 
-/// The name of a place, whether it has refused the condition, and its warning or its reason.
+/// The name of a place, whether it has refused the condition, and its reason.
 type Seen = (String, bool, String);
-
-fn upload(is_strict: bool) -> Upload {
-    let mut modules = Modules::from([("a.js".to_owned(), KINDS.to_owned())]);
-    modules.extend(is_strict.then(|| (STRICT_MODULE.to_owned(), String::new())));
-    Upload { modules, remove: Vec::new() }
-}
 
 fn unstarted() -> TestCluster {
     let mut gateway = berth_testkit::GatewayConfig::default();
@@ -44,17 +37,15 @@ fn unstarted() -> TestCluster {
     nodes.with_gateway_config(gateway).build()
 }
 
-async fn deploy(cluster: &TestCluster, is_strict: bool) {
-    assert!(cluster.gateways[0].deploy(upload(is_strict)).await.unwrap().complete);
+async fn deploy(cluster: &TestCluster) {
+    let upload = Upload { modules: Modules::from([("a.js".to_owned(), KINDS.to_owned())]), remove: Vec::new() };
+    assert!(cluster.gateways[0].deploy(upload).await.unwrap().complete);
     assert_eq!(cluster.ask("POST", "/v1/entities/sale/a/put", &[JSON], SALE).await.status, 200);
     cluster.until("the index is built", async || cluster.get("/v1/entities/sale?order=at").await.status == 200).await;
 }
 
 fn in_json(place: &str, body: &Value) -> Seen {
-    match body["code"].as_str() {
-        Some(code) => (place.to_owned(), code == "invalid-request", body["detail"].to_string()),
-        None => (place.to_owned(), false, body["warnings"][0].to_string()),
-    }
+    (place.to_owned(), body["code"] == "invalid-request", body["detail"].to_string())
 }
 
 /// The data of the first message that has a result or a problem, or the refusal of the stream.
@@ -135,7 +126,7 @@ async fn over_mcp(cluster: &TestCluster) -> Vec<Seen> {
 
 fn in_grpc<T>(place: &str, result: Result<tonic::Response<T>, tonic::Status>) -> Seen {
     match result {
-        Ok(response) => (place.to_owned(), false, format!("{:?}", response.metadata().get("berth-warning"))),
+        Ok(_) => (place.to_owned(), false, String::new()),
         Err(status) => (place.to_owned(), status.code() == tonic::Code::InvalidArgument, status.message().to_owned()),
     }
 }
@@ -178,33 +169,30 @@ async fn over_grpc(cluster: &TestCluster) -> Vec<Seen> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_place_refuses_or_warns() {
+async fn every_place_refuses_a_bare_day() {
     let mut cluster = unstarted();
     cluster.start().await;
-    for is_strict in [false, true, false] {
-        deploy(&cluster, is_strict).await;
-        let all = [over_json(&cluster).await, over_mcp(&cluster).await, over_grpc(&cluster).await].concat();
-        let wrong: Vec<_> =
-            all.iter().filter(|(_, is_refused, text)| *is_refused != is_strict || !text.contains(ADVICE)).collect();
-        assert!(wrong.is_empty(), "strict: {is_strict}: {wrong:#?}");
+    deploy(&cluster).await;
 
-        let decided = cluster.ask("POST", "/v1/entities/sale/a/count", &[JSON], "{}").await;
-        assert_eq!(decided.status, if is_strict { 500 } else { 200 }, "{}", decided.text());
-        let plain = cluster.get("/v1/totals/sale?where=at:lt:2040-07-01").await;
-        assert!(plain.status == 200 && !plain.text().contains("warnings"), "{}", plain.text());
-    }
+    let all = [over_json(&cluster).await, over_mcp(&cluster).await, over_grpc(&cluster).await].concat();
+    let wrong: Vec<_> = all.iter().filter(|(_, is_refused, text)| !is_refused || !text.contains(ADVICE)).collect();
+    assert!(wrong.is_empty(), "{wrong:#?}");
+
+    let decided = cluster.ask("POST", "/v1/entities/sale/a/count", &[JSON], "{}").await;
+    assert_eq!(decided.status, 500, "{}", decided.text());
+    let exact = cluster.get("/v1/totals/sale?where=at:lt:2040-07-01").await;
+    assert_eq!(exact.json()["groups"][0]["count"], 1, "{}", exact.text());
 }
 
 #[tokio::test(start_paused = true)]
 async fn search_works_in_queries_totals_and_waits() {
     let mut cluster = unstarted();
     cluster.start().await;
-    deploy(&cluster, false).await;
+    deploy(&cluster).await;
     let paths = ["entities/sale?where", "totals/sale?group=name&where", "entities/sale/a?until"];
     let paths = paths.map(|path| format!("/v1/{path}=name:search:joe's+cafe"));
 
     for path in &paths {
         cluster.until("the name is found", async || cluster.get(path).await.text().contains("Joe’s Café")).await;
     }
-    deploy(&cluster, true).await;
 }

@@ -26,14 +26,13 @@ const EVENT_OVERHEAD_BYTES: usize = 100;
 /// Buffer capacity for an entity of a listing, besides its id and JSON.
 const ENTITY_OVERHEAD_BYTES: usize = 48;
 
-/// `{"kind","id","version","reply"?,"state"?,"warnings"?}` with its entity tag.
+/// `{"kind","id","version","reply"?,"state"?}` with its entity tag.
 pub(crate) fn entity(
     key: &EntityKey,
     tag: EntityTag,
     reply: Option<&[u8]>,
     state: Option<&[u8]>,
     session: Option<HeaderValue>,
-    warnings: &[String],
 ) -> Response<Body> {
     let json = reply.map_or(0, <[u8]>::len) + state.map_or(0, <[u8]>::len);
     let mut out = BytesMut::with_capacity(OVERHEAD_BYTES + key.as_str().len() + json);
@@ -42,7 +41,6 @@ pub(crate) fn entity(
     put_number(&mut out, ",\"version\":", version);
     put_member(&mut out, ",\"reply\":", reply);
     put_member(&mut out, ",\"state\":", state);
-    put_warnings(&mut out, warnings);
     out.put_u8(b'}');
     let mut response = json_response(out.freeze());
     response.headers_mut().insert(header::ETAG, tag);
@@ -55,7 +53,7 @@ pub(crate) fn state(key: &EntityKey, tag: EntityTag, state: State) -> Response<B
     let response = if state.is_known {
         without_body(StatusCode::NOT_MODIFIED, tag, state.session)
     } else {
-        entity(key, tag, None, state.json.as_deref(), state.session, &[])
+        entity(key, tag, None, state.json.as_deref(), state.session)
     };
     with_lag(response, state.lag)
 }
@@ -105,7 +103,7 @@ pub(crate) fn events(
     response
 }
 
-/// `{"kind","entities":[{"id","version","history"?,"fields"?,"state"?}],"included"?,"next","unreadable"?,"warnings"?}`
+/// `{"kind","entities":[{"id","version","history"?,"fields"?,"state"?}],"included"?,"next","unreadable"?}`
 pub(crate) fn found(kind: &str, found: &FoundPage) -> Bytes {
     let included = found.included.iter().flatten().map(|(_, entity)| entity);
     let json = found.entities.iter().chain(included).map(|entity| {
@@ -139,7 +137,7 @@ pub(crate) fn found(kind: &str, found: &FoundPage) -> Bytes {
         }
         None => out.put_slice(b"null"),
     }
-    finish(out, found.unreadable, &found.warnings)
+    finish(out, found.unreadable)
 }
 
 /// The members of an entity on a page, and the end of its object.
@@ -153,7 +151,7 @@ fn put_listed(out: &mut BytesMut, entity: &crate::operations::query::Entity) {
     out.put_u8(b'}');
 }
 
-/// `{"groups":[{"key","count","sum"?,"min"?,"max"?}],"unreadable"?,"warnings"?}`
+/// `{"groups":[{"key","count","sum"?,"min"?,"max"?}],"unreadable"?}`
 pub(crate) fn totals(totals: &Totals) -> Bytes {
     let mut out = BytesMut::with_capacity(OVERHEAD_BYTES);
     out.put_slice(b"{\"groups\":[");
@@ -167,7 +165,7 @@ pub(crate) fn totals(totals: &Totals) -> Bytes {
         out.put_u8(b'}');
     }
     out.put_u8(b']');
-    finish(out, totals.unreadable, &totals.warnings)
+    finish(out, totals.unreadable)
 }
 
 /// The response with a page or totals, whose JSON is `json`.
@@ -178,19 +176,12 @@ pub(crate) fn with_headers<T>(json: Bytes, answer: Answer<T>) -> Response<Body> 
 }
 
 /// Ends the object of a page or of totals.
-fn finish(mut out: BytesMut, unreadable: u64, warnings: &[String]) -> Bytes {
+fn finish(mut out: BytesMut, unreadable: u64) -> Bytes {
     if unreadable > 0 {
         put_number(&mut out, ",\"unreadable\":", unreadable);
     }
-    put_warnings(&mut out, warnings);
     out.put_u8(b'}');
     out.freeze()
-}
-
-fn put_warnings(out: &mut BytesMut, warnings: &[String]) {
-    if !warnings.is_empty() {
-        put_member(out, ",\"warnings\":", serde_json::to_vec(warnings).ok().as_deref());
-    }
 }
 
 /// Writes `before` and the JSON, if there is any.
@@ -314,14 +305,14 @@ mod tests {
         let key = EntityKey::new("cart", "a\"b\\ü").unwrap();
         let bare = |version| EntityTag { tag: Tag::bare(version), digest: None };
         let response =
-            entity(&key, bare(3), Some(b"null"), Some(b"{\"x\":[1]}"), Some(HeaderValue::from_static("token")), &[]);
+            entity(&key, bare(3), Some(b"null"), Some(b"{\"x\":[1]}"), Some(HeaderValue::from_static("token")));
         assert_eq!(response.headers()["etag"], "\"3\"");
         assert_eq!(response.headers()["berth-session"], "token");
         assert_eq!(
             body(response),
             json!({"kind": "cart", "id": "a\"b\\ü", "version": 3, "reply": null, "state": {"x": [1]}})
         );
-        let minimal = entity(&key, bare(u64::MAX), Some(b"7"), None, None, &[]);
+        let minimal = entity(&key, bare(u64::MAX), Some(b"7"), None, None);
         assert_eq!(body(minimal), json!({"kind": "cart", "id": "a\"b\\ü", "version": u64::MAX, "reply": 7}));
     }
 

@@ -166,7 +166,6 @@ impl<N: Nodes> Api<N> {
         // A wait has a permit of its own, and must not keep other commands from the entity.
         drop((permit, entity_permit, body));
         let is_created = creation.is_some() && executed.version > 0;
-        let warnings = wait.as_ref().map_or_default(|wait| wait.warnings.clone());
         let is_met = match wait {
             Some(wait) => Box::pin(operations.waits.after_command(*wait, &mut executed)).await,
             None => true,
@@ -175,7 +174,7 @@ impl<N: Nodes> Api<N> {
         executed.state.take_if(|_| preferences.minimal || !matches!(action, Action::Run(_)));
         let tag = Tag { version: executed.version, history: executed.history };
         let tag = self.entity_tag(key, tag, executed.state.as_deref());
-        Ok(response(&addressed, executed, tag, preferences.minimal, is_created, is_met, &warnings))
+        Ok(response(&addressed, executed, tag, preferences.minimal, is_created, is_met))
     }
 }
 
@@ -193,10 +192,9 @@ fn response(
     is_minimal: bool,
     is_created: bool,
     is_met: bool,
-    warnings: &[String],
 ) -> Response<Body> {
     let mut response = if matches!(action, Action::Run(_)) {
-        answer::entity(key, tag, Some(&executed.reply), executed.state.as_deref(), executed.session, warnings)
+        answer::entity(key, tag, Some(&executed.reply), executed.state.as_deref(), executed.session)
     } else {
         answer::without_body(StatusCode::NO_CONTENT, tag, executed.session)
     };

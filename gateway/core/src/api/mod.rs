@@ -385,10 +385,9 @@ impl<N: Nodes> Api<N> {
     async fn state_until(&self, request: StateRequest<'_>, until: &[String]) -> Result<Response<Body>, Problem> {
         let key = request.key;
         let wait = self.operations.waits.prepare(key, until, request.principal, request.time).await?;
-        let warnings = wait.warnings.clone();
         let (state, is_met) = self.operations.waits.read_until(wait, request).await?;
         let tag = self.tag_of_state(key, &state);
-        let mut response = answer::entity(key, tag, None, state.json.as_deref(), state.session, &warnings);
+        let mut response = answer::entity(key, tag, None, state.json.as_deref(), state.session);
         if !is_met {
             *response.status_mut() = StatusCode::ACCEPTED;
         }

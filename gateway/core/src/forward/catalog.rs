@@ -9,7 +9,7 @@ use berth_shared::problem::Code;
 use berth_shared::protocol::access::{SHOWN_KEYWORD, is_shown};
 use berth_shared::protocol::message::{Request, Response};
 use berth_shared::protocol::peer;
-use berth_shared::protocol::query::{self, Bounds, Definition, FieldError, FieldPath, Layout, TypedField};
+use berth_shared::protocol::query::{self, Definition, FieldError, FieldPath, Layout, TypedField};
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::BootInstant;
 use futures_util::StreamExt;
@@ -90,11 +90,6 @@ impl Catalog {
     /// The layout of one of the indexes.
     pub(crate) fn layout(&self, index: &Definition) -> Option<&Layout> {
         self.layouts.get(index)
-    }
-
-    /// The judge of one request's bounds. While a deployment spreads, it refuses only what all nodes would.
-    pub(crate) fn bounds(&self) -> Bounds {
-        Bounds::new(self.schemas.iter().all(|schema| schema[query::STRICT_KEYWORD] == true))
     }
 
     /// True for the catalog of end users, if the kind's rules add fields.

@@ -38,7 +38,7 @@ impl<N: Nodes> Queries for Service<N> {
             let session = self.open(&asked.kind, &asked.session, &call)?;
             let request = query_request(asked)?;
             let answer = self.operations.queries.query(&request, self.caller(&session, &call)).await?;
-            Ok(respond(answer, |answer| page(&request.kind, answer)))
+            Ok(Response::new(page(&request.kind, answer)))
         };
         self.finish(found.await, &call).await
     }
@@ -48,7 +48,7 @@ impl<N: Nodes> Queries for Service<N> {
         let counted = async {
             let session = self.open(&asked.kind, &asked.session, &call)?;
             let answer = self.operations.queries.totals(&totals_request(asked)?, self.caller(&session, &call)).await?;
-            Ok(respond(answer, totals))
+            Ok(Response::new(totals(answer)))
         };
         self.finish(counted.await, &call).await
     }
@@ -86,7 +86,7 @@ impl<N: Nodes> References for Service<N> {
         let found = async {
             let (request, session) = self.open_references(asked, &call)?;
             let answer = self.operations.queries.query(&request, self.caller(&session, &call)).await?;
-            Ok(respond(answer, |answer| references(&request.kind, answer)))
+            Ok(Response::new(references(&request.kind, answer)))
         };
         self.finish(found.await, &call).await
     }
@@ -134,40 +134,17 @@ impl<N: Nodes> Service<N> {
     }
 
     /// Streams the first answer of a live query, and then each changed one.
-    fn stream_changes<T: Warned + Send + 'static, M: Send + 'static>(
+    fn stream_changes<T: Send + 'static, M: Send + 'static>(
         &self,
         live: query::Live<T>,
         message: impl Fn(Answer<T>) -> M + Send + 'static,
         call: &Call,
     ) -> Response<Live<M>> {
-        let warnings = live.first.content.warnings().to_vec();
         let first = vec![message(live.first)];
         let rest = live.changes.map_ok(move |content| vec![message(Answer { content, session: None, lag: None })]);
         let stream = self.stream(Source { first, rest: rest.boxed(), remedy: "start a new stream" }, live.permit, call);
-        service::with_warnings(Response::new(stream), &warnings)
+        Response::new(stream)
     }
-}
-
-/// The content of an answer, whose warnings go into the response's metadata.
-trait Warned {
-    fn warnings(&self) -> &[String];
-}
-
-impl Warned for FoundPage {
-    fn warnings(&self) -> &[String] {
-        &self.warnings
-    }
-}
-
-impl Warned for Totals {
-    fn warnings(&self) -> &[String] {
-        &self.warnings
-    }
-}
-
-fn respond<T: Warned, M>(answer: Answer<T>, message: impl FnOnce(Answer<T>) -> M) -> Response<M> {
-    let warnings = answer.content.warnings().to_vec();
-    service::with_warnings(Response::new(message(answer)), &warnings)
 }
 
 pub(super) fn list_request(asked: ListRequest) -> query::ListRequest {

@@ -224,17 +224,6 @@ pub(super) fn in_history<T>(message: T, history: Option<History>) -> Response<T>
     Response::from_parts(MetadataMap::from_headers(headers), message, http::Extensions::default())
 }
 
-/// Adds each warning as the metadata `berth-warning`, for the same reason. Metadata is ASCII, so other characters are escaped.
-pub(super) fn with_warnings<T>(mut response: Response<T>, warnings: &[String]) -> Response<T> {
-    let escaped = |sign: char| if sign.is_ascii() { sign.to_string() } else { sign.escape_unicode().to_string() };
-    for warning in warnings {
-        if let Ok(value) = warning.chars().map(escaped).collect::<String>().parse() {
-            response.metadata_mut().append("berth-warning", value);
-        }
-    }
-    response
-}
-
 pub(super) fn execute_response(key: &EntityKey, executed: &Executed) -> ExecuteResponse {
     ExecuteResponse {
         kind: key.kind().to_owned(),

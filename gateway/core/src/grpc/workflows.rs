@@ -12,7 +12,7 @@ use super::protobuf::workflows_server::Workflows;
 use super::protobuf::{
     CommandResponse, CreateRequest, ExecuteRequest, ExecuteUntilRequest, GetUntilRequest, GetUntilResponse,
 };
-use super::service::{Service, execute_response, get_response, idempotency_key, in_history, session, with_warnings};
+use super::service::{Service, execute_response, get_response, idempotency_key, in_history, session};
 use super::status::Refusal;
 use crate::nodes::Nodes;
 use crate::operations::StateRequest;
@@ -67,14 +67,13 @@ impl<N: Nodes> Service<N> {
         let asked = ExecuteRequest { omit_state: omits_state && wait.is_none(), ..asked };
         let mut executed = self.send_command(&key, asked, creation, call).await?;
         drop(permit);
-        let warnings = wait.as_ref().map_or_default(|wait| wait.warnings.clone());
         let is_met = match wait {
             Some(wait) => self.operations.waits.after_command(wait, &mut executed).await,
             None => true,
         };
         executed.state.take_if(|_| omits_state);
         let response = CommandResponse { executed: Some(execute_response(&key, &executed)), pending: !is_met };
-        Ok(with_warnings(in_history(response, executed.history), &warnings))
+        Ok(in_history(response, executed.history))
     }
 
     async fn read_until(&self, asked: GetUntilRequest, call: &Call) -> Result<Response<GetUntilResponse>, Refusal> {
@@ -91,10 +90,9 @@ impl<N: Nodes> Service<N> {
             traceparent: &call.passed_on,
         };
         let wait = self.prepare_wait(&key, &asked.until, call).await?;
-        let warnings = wait.warnings.clone();
         let (state, is_met) = self.operations.waits.read_until(wait, request).await?;
         let response = GetUntilResponse { found: Some(get_response(&key, &state)), pending: !is_met };
-        Ok(with_warnings(in_history(response, state.history), &warnings))
+        Ok(in_history(response, state.history))
     }
 
     async fn prepare_wait<'a>(

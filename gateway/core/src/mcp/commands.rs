@@ -74,7 +74,6 @@ impl Exchange {
         };
 
         drop(call);
-        let warnings = wait.as_ref().map_or_default(|wait| wait.warnings.clone());
         let is_met = match wait {
             Some(wait) => left.run_until_cancelled(operations.waits.after_command(wait, &mut executed)).await,
             None => None,
@@ -84,7 +83,6 @@ impl Exchange {
         Ok(result
             .with_state(executed.state.as_deref())
             .with_some("untilMet", is_met)
-            .with_warnings(&warnings)
             .with_some("replayed", executed.replayed.then_some(true)))
     }
 

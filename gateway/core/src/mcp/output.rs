@@ -36,10 +36,6 @@ impl Object {
         value.into_iter().fold(self, |object, value| object.with(name, value))
     }
 
-    pub(super) fn with_warnings(self, warnings: &[String]) -> Self {
-        self.with_some("warnings", (!warnings.is_empty()).then_some(warnings))
-    }
-
     /// Adds JSON from a node, or a note named `…Omitted` if it is too large.
     pub(super) fn with_part(self, name: &str, json: &[u8]) -> Self {
         if json.len() <= PART_BYTES_MAX {
@@ -146,7 +142,7 @@ pub(super) fn found(kind: &str, page: &FoundPage) -> Object {
         object = object.with_array("included", included);
     }
     let object = object.with("next", &page.next);
-    object.with_some("unreadable", Some(page.unreadable).filter(|count| *count > 0)).with_warnings(&page.warnings)
+    object.with_some("unreadable", Some(page.unreadable).filter(|count| *count > 0))
 }
 
 pub(super) fn totals(totals: &Totals) -> Object {
@@ -157,7 +153,7 @@ pub(super) fn totals(totals: &Totals) -> Object {
         asked.fold(object, |object, (name, json)| object.with_json(name, json))
     });
     let object = Object::default().with_array("groups", groups);
-    object.with_some("unreadable", Some(totals.unreadable).filter(|count| *count > 0)).with_warnings(&totals.warnings)
+    object.with_some("unreadable", Some(totals.unreadable).filter(|count| *count > 0))
 }
 
 /// A problem with the members that help a model, followed by `members`.

@@ -30,15 +30,14 @@ impl Exchange {
     pub(super) async fn get(&self, Get { key, moment, pointer, waiting }: Get) -> Result<Object, Failure> {
         self.authorize(Role::Read, key.kind(), Some(&key))?;
         let (operations, session, Waiting { until, time }) = (self.operations(), Session::none(), waiting);
-        let (state, is_met, warnings) = if until.is_empty() {
+        let (state, is_met) = if until.is_empty() {
             let state = self.read(&key, moment, time).await;
-            (state.map_err(|problem| with_next_step(problem, &key, moment))?, None, Vec::new())
+            (state.map_err(|problem| with_next_step(problem, &key, moment))?, None)
         } else {
             let wait = operations.waits.prepare(&key, &until, &self.principal, time).await?;
-            let warnings = wait.warnings.clone();
             let (state, is_met) =
                 operations.waits.read_until(wait, self.state_request(&key, None, &session, time)).await?;
-            (state, Some(is_met), warnings)
+            (state, Some(is_met))
         };
         // Each step of the pointer reads its part of the state again.
         let (spawner, steps) = (self.operations().seams.spawner, pointer.matches('/').count());
@@ -48,7 +47,7 @@ impl Exchange {
         let result = result.with_some("pointer", Some(&pointer).filter(|pointer| !pointer.is_empty()));
         let note =
             moment.map(|_| "this is the state at that version or time; for the current one, send version 0 and no at");
-        Ok(result.with_some("note", note).with_state(json).with_some("untilMet", is_met).with_warnings(&warnings))
+        Ok(result.with_some("note", note).with_state(json).with_some("untilMet", is_met))
     }
 
     pub(super) async fn history(&self, history: History) -> Result<Object, Refused> {

@@ -45,8 +45,6 @@ pub(crate) struct Wait<'a> {
     until: Until,
     /// The fields of the conditions that only some readers see. Only a watch tells whether the caller is one of those.
     restricted: Vec<FieldPath>,
-    /// Advice about the conditions, for the answer.
-    pub(crate) warnings: Vec<String>,
     permit: StreamPermit,
     ends: BootInstant,
     deadline: BootInstant,
@@ -125,11 +123,11 @@ impl<N: Nodes> StateWaits<N> {
 
         // The cached schema may be out of date, so only a fresh one can refuse.
         let typed = |catalog: &Catalog| {
-            let (until, warnings) = written.typed(catalog)?;
+            let until = written.typed(catalog)?;
             let restricted: Vec<_> = until.fields().filter(|field| !catalog.shows_to_all(field)).cloned().collect();
-            Ok::<_, Problem>((until, restricted, warnings))
+            Ok::<_, Problem>((until, restricted))
         };
-        let (until, restricted, warnings) = match self.forward.cached_catalog(kind).map(|catalog| typed(&catalog)) {
+        let (until, restricted) = match self.forward.cached_catalog(kind).map(|catalog| typed(&catalog)) {
             Some(Ok(checked)) => checked,
             cached => {
                 let asked = if cached.is_some() { Asked::All } else { Asked::Owners };
@@ -137,7 +135,7 @@ impl<N: Nodes> StateWaits<N> {
                 typed(&*catalog.map_err(|failure| Problem::from(failure).told_to(principal))?)?
             }
         };
-        Ok(Wait { key, principal, until, restricted, warnings, permit, ends, deadline })
+        Ok(Wait { key, principal, until, restricted, permit, ends, deadline })
     }
 
     /// Waits after a command that has asked for its state, and puts the latest version and state into its result. Returns whether

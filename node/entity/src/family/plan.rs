@@ -1,7 +1,7 @@
 //! Checks a query against its index, and confines it to the family. Pure. The errors are sentences for the kind's author.
 
 use berth_types::index::row::{ABOVE, UNREADABLE};
-use berth_types::index::{Bounds, Clause, Filter, Operator, PARENT, TENANT};
+use berth_types::index::{Clause, Filter, Operator, PARENT, TENANT};
 use berth_types::key;
 
 use super::merge::successor;
@@ -27,7 +27,6 @@ impl<'a> Plan<'a> {
         (kind, indexes): (&str, Option<&'a Indexes>),
         query: &Query,
         root: &EntityKey,
-        bounds: &mut Bounds,
     ) -> Result<Option<Self>, String> {
         let name = &query.index;
         let Some((indexes, (place, index))) = indexes.and_then(|all| Some((all, all.named(name)?))) else {
@@ -49,7 +48,6 @@ impl<'a> Plan<'a> {
         let is_empty_list = |it: &Clause| it.operator == Operator::In && it.value.as_array().is_some_and(Vec::is_empty);
         clauses.retain(|clause| !is_empty_list(clause));
         let filter = index.layout.filter(&clauses).map_err(explain)?;
-        index.layout.check_bounds(&query.clauses, bounds).map_err(explain)?;
         let after = query.after.as_ref().map(|position| index.layout.key_at(position)).transpose().map_err(explain)?;
         let Some(scope) = scope.filter(|_| !query.clauses.iter().any(is_empty_list)) else { return Ok(None) };
         let (from, to) = match after {

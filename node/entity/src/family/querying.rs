@@ -11,9 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use berth_types::ids::Version;
+use berth_types::index::ELEMENTS_MAX;
 use berth_types::index::row::{self, UNREADABLE};
-use berth_types::index::{Bounds, ELEMENTS_MAX};
-use berth_types::kind_log::{self, Level, Line};
 
 use super::driver::{Driver, End, mistake};
 use super::merge::Merge;
@@ -60,15 +59,6 @@ struct Hit {
     changed: Option<Arc<Changed>>,
 }
 
-/// Adds a warning to the report of the running decision. Only the first one is also logged. A test kit has no reports, so there
-/// that one is printed.
-fn warn(text: String, is_first: bool) {
-    let line = Line { level: Level::Warn, text, entity: None, is_logged: !is_first };
-    if let Some(line) = kind_log::add(line).filter(|_| is_first) {
-        eprintln!("warning: {}", line.text);
-    }
-}
-
 impl Driver<'_> {
     /// `asker` is the kind whose decision queries.
     pub(super) fn query(
@@ -79,13 +69,8 @@ impl Driver<'_> {
     ) -> Result<Vec<Row<Seen>>, End> {
         let (own, registry) = (&self.entries[0].key, self.registry);
         let root = own.ancestors().last().unwrap_or_else(|| own.clone());
-        let mut bounds = Bounds::new(registry.get(asker).is_some_and(|asker| asker.is_strict()));
-        let plan = Plan::new((kind.name(), registry.indexes(kind.name()).map(Arc::as_ref)), query, &root, &mut bounds);
+        let plan = Plan::new((kind.name(), registry.indexes(kind.name()).map(Arc::as_ref)), query, &root);
         let Some(plan) = plan.map_err(|message| mistake(asker, message))? else { return Ok(Vec::new()) };
-        for advice in bounds.into_warnings() {
-            let text = format!("{asker} queries the index {} of {}: {advice}", query.index, kind.name());
-            warn(text, plan.index.is_first_warning());
-        }
         let entities = self.changed(&root, &**kind, plan.indexes)?;
         let changed = entities.iter().map(|entity| (entity.key.id(), entity)).collect();
         let view = View { plan: &plan, kind: kind.name(), root, changed };

@@ -69,10 +69,7 @@ impl Change {
     pub fn of_guards(before: &Modules, after: &Modules) -> Option<Self> {
         let guards = |modules: &Modules| (modules.contains_key(STRICT_MODULE), super::is_guarded(modules));
         let text = match (guards(before), guards(after)) {
-            ((false, _), (true, _)) => {
-                "from now on, a command fails if it changes what a module holds, and le or gt with a bare day on a field of \
-                 times is refused"
-            }
+            ((false, _), (true, _)) => "from now on, a command fails if it changes what a module holds",
             ((_, false), (_, true)) => {
                 "from now on, a command also fails if it changes what a module holds in a closure or a private field"
             }

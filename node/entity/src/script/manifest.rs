@@ -52,7 +52,7 @@ pub struct Definition {
     /// ever had `due`. Deployments before cluster version 20 lack it, so an upgrade of Berth changes no timer.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub renews_timers: bool,
-    /// True if its deployment is [strict](super::STRICT_MODULE).
+    /// True if its deployment is [strict](super::STRICT_MODULE). Only nodes of 0.7.0 read it, to refuse ambiguous bounds.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_strict: bool,
     /// The place of the call of `kind`.

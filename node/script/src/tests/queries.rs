@@ -1,6 +1,6 @@
 //! `query`, `tryRun`, `parent` and `root` in scripts, and the deployments that may use them.
 
-use berth_node_entity::script::{Change, STRICT_MODULE};
+use berth_node_entity::script::Change;
 
 use super::*;
 
@@ -69,27 +69,11 @@ fn times_in_a_query_compare_as_instants() {
 }
 
 #[test]
-fn an_ambiguous_bound_warns_or_fails() {
+fn an_ambiguous_bound_fails_the_decision() {
     let state = "state: t.object({ n: t.time() }), initial: { n: '2040-01-01T00:00:00Z' }";
-    let (source, advice) = (family(&format!("{state}, {INDEXES}")), "write lt with the next day to include it");
     let code = "put('a', '2040-06-30T12:00:00Z'); ids({ where: { n: { le: '2040-06-30' } } })";
-    let opened = |modules| {
-        let mut session = Session::new(load(&crate::host(PATIENT), modules).unwrap(), "a", "x").unwrap();
-        reply_to(&mut session, "keep = 0").unwrap();
-        session
-    };
-
-    let (mut lenient, _collector) = (opened(modules(&source)), Collector::begin(Occasion::default()));
-    for _ in 0..2 {
-        assert_eq!(reply_to(&mut lenient, code), Ok(json!("")));
-    }
-    let lines = kind_log::take_lines();
-    assert!(lines.iter().all(|line| line.text.contains(advice) && !line.text.contains("2040")), "{lines:?}");
-    assert_eq!(lines.iter().map(|line| line.is_logged).collect::<Vec<_>>(), [false, true]);
-
-    let mut strict = modules(&source);
-    strict.insert(STRICT_MODULE.to_owned(), String::new());
-    assert!(reply_to(&mut opened(strict), code).unwrap_err().contains(advice));
+    let error = reply_to(&mut root(PATIENT, &format!("{state}, {INDEXES}")), code).unwrap_err();
+    assert!(error.contains("write lt with the next day to include it"), "{error}");
 }
 
 #[test]

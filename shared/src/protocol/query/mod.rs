@@ -17,9 +17,9 @@ use serde::{Deserialize, Serialize};
 
 pub use berth_types::field_path::FieldPath;
 pub use berth_types::index::{
-    Bounds, CONDITIONS_MAX, Collation, Condition, Definition, ELEMENTS_MAX, FIELDS_MAX, FieldError, Filter,
-    IN_VALUES_MAX, INDEXES_MAX, Layout, Number, Operator, PARENT, STORED_FIELDS_MAX, Scalar, TENANT, TEXT_BYTES_MAX,
-    TypedField, UPDATED, Value, Words, check_field, declared_field, is_built_in, parent, row, tenant,
+    CONDITIONS_MAX, Collation, Condition, Definition, ELEMENTS_MAX, FIELDS_MAX, FieldError, Filter, IN_VALUES_MAX,
+    INDEXES_MAX, Layout, Number, Operator, PARENT, STORED_FIELDS_MAX, Scalar, TENANT, TEXT_BYTES_MAX, TypedField,
+    UPDATED, Value, Words, check_field, declared_field, is_built_in, parent, row, tenant,
 };
 pub use berth_types::{decimal, schema};
 pub use family::{Included, Includes, NO_READER_BELOW, Reference, ancestor_of, ancestor_of_prefix, id_prefix};
@@ -30,8 +30,6 @@ use crate::part::PartId;
 use crate::protocol::message::{Consistency, Listed, ReadPosition};
 use crate::protocol::shard_map::ShardOwner;
 
-/// The keyword that is true at the top of a [`Catalog`]'s schema if the kind belongs to a strict deployment.
-pub const STRICT_KEYWORD: &str = "x-berth-strict";
 /// Limit on the entities of a page.
 pub const LIMIT_MAX: u32 = 1000;
 /// Limit on the groups of totals, on each node and in the whole answer.

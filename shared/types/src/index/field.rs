@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value as Json;
 
 use super::time::{self, Time};
-use super::{Collation, Condition, Operator, PARENT, TENANT, UPDATED, Value, check_field};
+use super::{Collation, Condition, Operator, PARENT, TENANT, UPDATED, Value, bounds, check_field};
 use crate::decimal;
 use crate::field_path::FieldPath;
 use crate::schema::{self, Schema, TextType, Types};
@@ -46,6 +46,8 @@ enum Refusal {
     NoText,
     WrongType,
     NoBound,
+    /// The operand is this part of a time, and the operator could mean either of its ends.
+    Ambiguous(String),
     /// The operand is only a part of a time, and would silently equal none.
     NoInstant,
     Decimal(decimal::Error),
@@ -145,7 +147,7 @@ impl TypedField {
     }
 
     /// True if its texts are times, which may be compared with the beginning of one.
-    pub(super) fn has_times(&self) -> bool {
+    fn has_times(&self) -> bool {
         matches!(self.text, Some(TextType::Time | TextType::Timestamp))
     }
 
@@ -190,7 +192,10 @@ impl TypedField {
                 (Some(_), Some(TextType::Time)) => Ok(Value::text(&restored)),
                 (Some(time), Some(_)) => Ok(Value::text(&time.to_text(TIMESTAMP_DIGITS))),
                 (Some(time), None) => Ok(time.to_number()),
-                (None, Some(_)) if is_bound && time::is_beginning(text) => Ok(Value::text(text)),
+                (None, Some(_)) if is_bound && time::is_beginning(text) => match bounds::is_ambiguous(operator, text) {
+                    true => Err(Refusal::Ambiguous(text.to_owned())),
+                    false => Ok(Value::text(text)),
+                },
                 (None, Some(_)) if is_bound => Err(Refusal::NoBound),
                 (None, Some(_)) if time::looks_like_one(text) => Err(Refusal::NoInstant),
                 // Only commands are checked for their formats, so a state may have other text here, such as an empty one.
@@ -219,7 +224,8 @@ impl TypedField {
         match refusal {
             Refusal::NoText => format!("{} needs a field with text, and {field:?} holds {holds}", operator.as_str()),
             Refusal::WrongType => wrong_type,
-            Refusal::NoBound => format!("{wrong_type}; a bound may also be the beginning of a time, such as 2026-01"),
+            Refusal::NoBound => format!("{wrong_type}; lt and ge also take the beginning of a time, such as 2026-01"),
+            Refusal::Ambiguous(bound) => bounds::advice(field, operator, &bound, operand.is_some()),
             Refusal::NoInstant => {
                 format!(
                     "{wrong_type}; give a whole time with its offset, or find a period with ge and lt, or with prefix"

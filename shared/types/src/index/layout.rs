@@ -14,7 +14,7 @@
 use serde_json::{Value as Json, json};
 
 use super::row::{self, Parts, Row};
-use super::{Bounds, Clause, Collation, Condition, Definition, FieldError, Filter, Operator, TypedField, Value, time};
+use super::{Clause, Collation, Condition, Definition, FieldError, Filter, Operator, TypedField, Value, time};
 use crate::decimal;
 use crate::ids::Version;
 
@@ -133,11 +133,6 @@ impl Layout {
             }
         }
         Filter::new(&self.stored, &self.conditions(&conditions))
-    }
-
-    /// Has `bounds` judge the conditions of a decision's query.
-    pub fn check_bounds(&self, clauses: &[Clause], bounds: &mut Bounds) -> Result<(), String> {
-        clauses.iter().try_for_each(|clause| bounds.check_clause(self.find(&clause.field)?, clause))
     }
 
     /// The position of a row: a JSON array of the values of `on`, and the id. It has no encoded values except for long texts, so

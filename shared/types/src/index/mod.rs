@@ -21,7 +21,6 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-pub use bounds::Bounds;
 pub use clause::Clause;
 pub use collation::Collation;
 pub use condition::{CONDITIONS_MAX, Condition, Filter, IN_VALUES_MAX, Operator};

@@ -20,9 +20,6 @@ struct Entity {
     version: u64,
     /// As the kind defines it.
     state: Value,
-    /// Advice about ambiguous conditions of `until`. Absent if there is none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    warnings: Option<Vec<String>>,
 }
 
 /// The latest state of an entity that does not meet the conditions of `until` yet.
@@ -35,9 +32,6 @@ struct Pending {
     /// Left out if the entity does not exist.
     #[serde(skip_serializing_if = "Option::is_none")]
     state: Option<Value>,
-    /// Advice about ambiguous conditions of `until`. Absent if there is none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    warnings: Option<Vec<String>>,
 }
 
 /// The result of a command.
@@ -52,9 +46,6 @@ struct Outcome {
     /// The state after the command; left out with `Prefer: return=minimal`.
     #[serde(skip_serializing_if = "Option::is_none")]
     state: Option<Value>,
-    /// Advice about ambiguous conditions of `until`. Absent if there is none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    warnings: Option<Vec<String>>,
 }
 
 /// One page of an entity's history.
@@ -179,9 +170,6 @@ struct Listing {
     /// The number of entities that may be missing, because their states or indexed values cannot be read. Absent if there are none.
     #[serde(skip_serializing_if = "Option::is_none")]
     unreadable: Option<u64>,
-    /// Advice about ambiguous conditions. Absent if there is none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    warnings: Option<Vec<String>>,
 }
 
 /// An entity of a listing.
@@ -220,9 +208,6 @@ struct Totals {
     /// The number of entities that may be missing, because their states or indexed values cannot be read. Absent if there are none.
     #[serde(skip_serializing_if = "Option::is_none")]
     unreadable: Option<u64>,
-    /// Advice about ambiguous conditions. Absent if there is none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    warnings: Option<Vec<String>>,
 }
 
 /// The totals of the entities that have the same values in the fields of `group`. The objects are by field, and absent unless

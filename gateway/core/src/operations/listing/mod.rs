@@ -73,7 +73,6 @@ impl<N: Nodes> Listings<N> {
             next: page.more_after.map(|after| cursor::encode(kind, prefix, &after)),
             included: None,
             unreadable: 0,
-            warnings: Vec::new(),
         };
         Ok(Answer { content, session: caller.session.after_all(self.forward.nodes().cluster(), page.seen), lag: None })
     }

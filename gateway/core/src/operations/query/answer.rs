@@ -29,8 +29,6 @@ pub(crate) struct FoundPage {
     pub(crate) next: Option<String>,
     /// The number of entities that could not be considered, because their states cannot be read.
     pub(crate) unreadable: u64,
-    /// Advice about conditions that probably do not mean what their author expects.
-    pub(crate) warnings: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,9 +47,8 @@ pub(crate) struct Entity {
 pub(crate) struct Totals {
     /// Ascending by key.
     pub(crate) groups: Vec<Group>,
-    /// These two are as in [`FoundPage`].
+    /// As in [`FoundPage`].
     pub(crate) unreadable: u64,
-    pub(crate) warnings: Vec<String>,
 }
 
 /// The totals of one group. The texts are JSON objects by field, and `None` if no field was requested.

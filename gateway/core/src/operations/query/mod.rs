@@ -163,7 +163,6 @@ impl Request for QueryRequest {
                     _ => Cursor::new(rows.index, key).encode(self),
                 }),
                 unreadable: sources.unreadable,
-                warnings: reading.warnings.clone(),
             };
             Ok((found, sources))
         })
@@ -201,7 +200,7 @@ impl Request for TotalsRequest {
             }
             let names = [&*self.group, &*self.sum, &*self.min, &*self.max];
             let groups = groups.iter().map(|group| Group::of(group, reading.layout, question.totals, names)).collect();
-            Ok((Totals { groups, unreadable: sources.unreadable, warnings: reading.warnings.clone() }, sources))
+            Ok((Totals { groups, unreadable: sources.unreadable }, sources))
         })
     }
 }

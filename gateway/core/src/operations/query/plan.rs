@@ -6,7 +6,7 @@ use berth_shared::key;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::Consistency;
 use berth_shared::protocol::query::{
-    self as wire, Bounds, Definition, FIELDS_MAX, INDEXES_MAX, Includes, Operator, PARENT, TENANT, check_field,
+    self as wire, Definition, FIELDS_MAX, INDEXES_MAX, Includes, Operator, PARENT, TENANT, check_field,
 };
 
 use super::arrays;
@@ -54,8 +54,6 @@ pub(super) struct Plan<'a> {
     /// Depends on the caller's roles, and so is added later.
     pub(super) includes: Option<Includes>,
     pub(super) catalog: &'a Catalog,
-    /// For the answer.
-    pub(super) warnings: Vec<String>,
 }
 
 /// The index that would serve a request best.
@@ -139,16 +137,13 @@ impl<'a> Question<'a> {
         &self,
         catalog: &Catalog,
         scope: &Scope,
-        bounds: &mut Bounds,
     ) -> Result<(Vec<wire::Condition>, Option<&'static str>), Problem> {
         let find = |field: &str| catalog.field(field).map_err(|error| Problem::invalid(error.to_string()));
         let mut conditions = Vec::with_capacity(self.conditions.len());
         for condition in self.conditions {
             let field = find(&condition.field)?;
             for Condition { operator, value, .. } in condition.alternatives()? {
-                let typed = field.parse_condition(operator, &value).map_err(Problem::invalid)?;
-                bounds.check(&field, &typed).map_err(Problem::invalid)?;
-                conditions.push(typed);
+                conditions.push(field.parse_condition(operator, &value).map_err(Problem::invalid)?);
             }
         }
         for field in self.fields().skip(self.conditions.len()) {
@@ -180,7 +175,7 @@ impl<'a> Question<'a> {
 
     /// The index to declare for this request.
     pub(super) fn advice(&self, catalog: &Catalog, scope: &Scope) -> Result<Advice, Problem> {
-        let (conditions, first) = self.typed_conditions(catalog, scope, &mut catalog.bounds())?;
+        let (conditions, first) = self.typed_conditions(catalog, scope)?;
         let needs = self.needs(catalog, &conditions, first)?;
         let index = needs.ideal(self.references)?;
         let no_index = no_index(self.kind, &index, first, catalog);
@@ -188,8 +183,7 @@ impl<'a> Question<'a> {
     }
 
     pub(super) fn plan<'b>(&self, catalog: &'b Catalog, scope: &Scope) -> Result<Plan<'b>, Problem> {
-        let mut bounds = catalog.bounds();
-        let (conditions, first) = self.typed_conditions(catalog, scope, &mut bounds)?;
+        let (conditions, first) = self.typed_conditions(catalog, scope)?;
         let needs = self.needs(catalog, &conditions, first)?;
         let mut fitting: Vec<_> = catalog.indexes.iter().filter(|(index, _)| needs.are_met_by(index)).collect();
         // The index of another array has any number of rows for an entity.
@@ -209,7 +203,7 @@ impl<'a> Question<'a> {
         // The sort is stable and the catalog is sorted, so all gateways choose alike.
         fitting.sort_by_key(|(index, is_ready)| (!is_ready, Reverse(needs.narrowing(index)), index.fields().count()));
         let indexes = fitting.into_iter().map(|(index, _)| index).collect();
-        Ok(Plan { conditions, indexes, includes: None, catalog, warnings: bounds.into_warnings() })
+        Ok(Plan { conditions, indexes, includes: None, catalog })
     }
 
     /// The fields of the conditions, followed by all others.

@@ -12,8 +12,6 @@ pub(super) struct Reading<'a> {
     /// The keys of the request's two cursors.
     pub(super) after: Option<Vec<u8>>,
     pub(super) through: Option<Vec<u8>>,
-    /// Those of the plan.
-    pub(super) warnings: Vec<String>,
 }
 
 impl<'a> Reading<'a> {
@@ -26,7 +24,6 @@ impl<'a> Reading<'a> {
             conditions: layout.conditions(&plan.conditions),
             after: key(&question.cursor)?,
             through: key(&question.through)?,
-            warnings: plan.warnings.clone(),
         })
     }
 

@@ -28,17 +28,15 @@ impl Until<Condition> {
     }
 
     /// Reads the values by the types of their fields. Refuses fields and values that no state has, because the caller would
-    /// otherwise wait in vain. Also returns the warnings for the answer.
-    pub(crate) fn typed(&self, catalog: &Catalog) -> Result<(Until, Vec<String>), Problem> {
-        let mut bounds = catalog.bounds();
-        let mut typed = |condition: &Condition| {
+    /// otherwise wait in vain.
+    pub(crate) fn typed(&self, catalog: &Catalog) -> Result<Until, Problem> {
+        let typed = |condition: &Condition| {
             let field = catalog.field(&condition.field).map_err(|error| Problem::invalid(format!("until: {error}")))?;
             let typed = field.parse_condition(condition.operator, &condition.value).map_err(Problem::invalid)?;
-            bounds.check(&field, &typed).map_err(Problem::invalid)?;
             Ok((field, typed))
         };
-        let all = self.0.iter().map(|alternatives| alternatives.iter().map(&mut typed).collect());
-        Ok((Until(all.collect::<Result<_, Problem>>()?), bounds.into_warnings()))
+        let all = self.0.iter().map(|alternatives| alternatives.iter().map(typed).collect());
+        all.collect::<Result<_, Problem>>().map(Until)
     }
 }
 
@@ -71,7 +69,7 @@ mod tests {
         }});
         let catalog = Catalog::of(&[wire::Catalog { schema: schema.to_string(), indexes: Vec::new() }]);
         let texts: Vec<String> = texts.iter().map(|text| (*text).to_owned()).collect();
-        let typed = Until::parse(&texts).and_then(|until| until.typed(&catalog)).map(|(until, _)| until);
+        let typed = Until::parse(&texts).and_then(|until| until.typed(&catalog));
         typed.map_err(|problem| problem.into_content().detail.into_owned())
     }
 
