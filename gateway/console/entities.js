@@ -166,7 +166,7 @@ function operand(operator, text) {
 async function search(kind, signal) {
   const { params } = current();
   const [prefix, where, order] = [params.get("prefix") ?? "", params.getAll("where"), params.get("order")];
-  const filter = where.length || order ? { where, order } : { prefix };
+  const filter = where.length || order ? { where, order, partial: "true" } : { prefix };
   const headers = { ...headersOf(currentCredentials()), ...viewerHeader() };
   const isSieved = prefix !== "" && !("prefix" in filter);
   /** @type {Page} */
@@ -295,7 +295,7 @@ function results(kind, { entities, next, unreadable }) {
   const summary = [
     plural(entities.length, "entity", "entities"),
     next && " on this page",
-    unreadable ? `; ${count(unreadable)} cannot be read` : null,
+    unreadable ? `; ${count(unreadable)} may be missing, because the index cannot hold them` : null,
   ];
   const steps = (next || params.has("cursor")) && [
     step("First page", params.has("cursor") && linkHere({ cursor: null })),

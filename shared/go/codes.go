@@ -7,6 +7,7 @@ const (
 	CodeFailedDependency     = "failed-dependency"
 	CodeForbidden            = "forbidden"
 	CodeHistoryChanged       = "history-changed"
+	CodeIncomplete           = "incomplete"
 	CodeInProgress           = "in-progress"
 	CodeInternal             = "internal"
 	CodeInvalidRequest       = "invalid-request"

@@ -24,6 +24,8 @@ type Query struct {
 	// Include has fields that refer to relatives, whose states the matches then have.
 	Include     []string
 	Consistency Consistency
+	// Partial allows an answer without the entities that the index cannot hold, instead of [CodeIncomplete].
+	Partial bool
 }
 
 // Key names an entity.
@@ -43,7 +45,7 @@ type Page[S any] struct {
 	Entities []Match[S]
 	// Next is the cursor of the next page, and empty on the last one.
 	Next string
-	// Unreadable is not 0 if entities may be missing, because their states or indexed values cannot be read.
+	// Unreadable is not 0 if entities may be missing, which needs [Query.Partial].
 	Unreadable uint64
 }
 
@@ -52,6 +54,8 @@ type TotalsQuery struct {
 	Where                []Condition
 	Group, Sum, Min, Max []string
 	Consistency          Consistency
+	// Partial is as in [Query].
+	Partial bool
 }
 
 // Totals has the groups, sorted by key.
@@ -73,9 +77,6 @@ func Matches[S any](ctx context.Context, client *Client, kind string, query Quer
 			page, err := ReadPage[S](ctx, client, kind, query)
 			if err != nil {
 				return err
-			}
-			if page.Unreadable > 0 {
-				client.config.Logger.Warn("berth: a query may lack entities whose states or indexed values cannot be read", "kind", kind)
 			}
 			for _, match := range page.Entities {
 				if !yield(match) {
@@ -120,6 +121,9 @@ func read[T any](ctx context.Context, c *Client, call *call, parse func([]byte) 
 func (q Query) call(kind string) *call {
 	call := kindCall(http.MethodGet, "/v1/entities/", kind)
 	call.consistency = q.Consistency
+	if q.Partial {
+		call.set("partial", "true")
+	}
 	call.set("order", q.Order)
 	call.set("prefix", q.Prefix)
 	call.set("cursor", q.Cursor)
@@ -136,6 +140,9 @@ func (q Query) call(kind string) *call {
 func (q TotalsQuery) call(kind string) *call {
 	call := kindCall(http.MethodGet, "/v1/totals/", kind)
 	call.consistency = q.Consistency
+	if q.Partial {
+		call.set("partial", "true")
+	}
 	call.query["group"], call.query["sum"], call.query["min"], call.query["max"] = q.Group, q.Sum, q.Min, q.Max
 	call.addConditions("where", q.Where)
 	return call

@@ -65,6 +65,8 @@ gates! {
     FIELDS_BY_READER = 24,
     /// The system shard stores the issuers of users' tokens.
     ISSUERS = 24,
+    /// Nodes count only the entities that a query may have missed, so a gateway can refuse an answer that has such a count.
+    INCOMPLETE_ANSWERS = 24,
 }
 
 impl ClusterVersion {

@@ -8,8 +8,7 @@ use berth_types::index::Definition;
 /// or `@parent` (the id up to its last slash). An index has at most 8 fields.
 ///
 /// One field of [`Index::on`] may lead into an array, as `tags[]` and `items[].sku` do. Queries must fix it with `eq`, and totals
-/// may group by it. An entity with more than [`Index::ELEMENTS_MAX`] distinct elements is left out of that index, and answers
-/// then have `unreadable`. So reject commands that add more. If the index has a name, Berth does that with `too-large`.
+/// may group by it. A command that would give it more than [`Index::ELEMENTS_MAX`] distinct elements gets `too-large`.
 ///
 /// ```
 /// # mod berth_node { pub use berth_node_entity as entity; }

@@ -8,8 +8,8 @@ use smallvec::SmallVec;
 use berth_types::ids::Version;
 use berth_types::index::row::UNREADABLE;
 use berth_types::index::{
-    self, ELEMENTS_MAX, FIELDS_MAX, FieldError, INDEXES_MAX, Layout, Number, PARENT, Scalar, TENANT, TypedField,
-    UPDATED, Value,
+    self, Condition, ELEMENTS_MAX, FIELDS_MAX, FieldError, INDEXES_MAX, Layout, Number, Operator, PARENT, Scalar,
+    TENANT, TypedField, UPDATED, Value,
 };
 
 use super::erased::{self, ELEMENTS, INDEX_BYTES, Kind, State};
@@ -26,6 +26,8 @@ const KEYS_BYTES_MAX: usize = 256 * 1024;
 const VALUE_BYTES_MAX: usize = 16 * 1024;
 /// Limit on the values of `with` in all rows of one entity in one index.
 const VALUES_BYTES_MAX: usize = 1024 * 1024;
+/// Stands for `@updated` while rows are measured. No time before the year 4000 has a longer encoding.
+const LONGEST_TIME_MICROS: u64 = (1 << 56) - 1;
 
 /// The indexes of a kind, in the order of their declaration.
 #[derive(Clone, Debug)]
@@ -203,7 +205,7 @@ impl Indexes {
 
     /// The field for whose value an index marks this entity as unreadable. If its rows are too large, that is its longest array.
     pub fn faulty_field(&self, id: &str, state: &State) -> Option<&str> {
-        let fields = self.extract(id, 0, state)?;
+        let fields = self.extract(id, LONGEST_TIME_MICROS, state)?;
         let slot = self.declared.iter().find_map(|index| {
             let arrays = index.array.iter().chain(&index.lists).map(|place| index.slots[*place]);
             let longest = arrays.max_by_key(|slot| fields.elements(*slot).len());
@@ -212,19 +214,19 @@ impl Indexes {
         Some(&self.fields[slot])
     }
 
-    /// Refuses a decision that makes its entity too large for a named index. An entity that the index omits already may
+    /// Refuses a decision that makes its entity too large for an index. An entity that the index omits already may
     /// still change, so that it can shrink in several steps. Replicas never check this when they apply a record.
     pub fn check_write(&self, id: &str, before: &State, after: &State) -> Result<(), erased::Error> {
-        let mut checked = self.declared.iter().filter(|index| index.name.is_some() && index.has_arrays()).peekable();
+        let mut checked = self.declared.iter().filter(|index| index.has_arrays()).peekable();
         if checked.peek().is_none() || before.is_same(after) {
             return Ok(());
         }
 
-        // No named index has the time of the last event.
-        let Some(fields) = self.extract(id, 0, after) else { return Ok(()) };
+        let extract = |state| self.extract(id, LONGEST_TIME_MICROS, state);
+        let Some(fields) = extract(after) else { return Ok(()) };
         for index in checked {
             if let Err(Excess { what, size, size_max }) = index.array_rows(&fields, id, 0)
-                && self.extract(id, 0, before).is_some_and(|old| index.array_rows(&old, id, 0).is_ok())
+                && extract(before).is_some_and(|old| index.array_rows(&old, id, 0).is_ok())
             {
                 return Err(erased::Error::TooLarge { kind: self.kind.name(), what, size, size_max });
             }
@@ -290,6 +292,40 @@ impl Declared {
     /// The fields of `with` that lead into arrays.
     pub fn list_fields(&self) -> impl Iterator<Item = &str> {
         self.lists.iter().map(|place| self.definition.with[place - self.definition.on.len()].as_str())
+    }
+
+    /// True if an answer may lack or misjudge an entity that this index marks as unreadable. `state` is in the present state
+    /// version. The `conditions` and the `totalled` fields name stored fields. Conditions on built-in fields count as met.
+    pub fn may_miss(&self, state: &serde_json::Value, conditions: &[Condition], totalled: &[String]) -> bool {
+        let mut worst = None;
+        let mut compares_misfit = false;
+        for (place, field) in self.layout.fields().iter().enumerate().filter(|(_, it)| !index::is_built_in(it.name())) {
+            let is_own = |stored: &str| index::declared_field(stored) == field.name();
+            let own: Vec<_> = conditions.iter().filter(|condition| is_own(&condition.field)).collect();
+            let value = Value::in_state(&field.path, state);
+
+            if let Some(misfit) = self.checks.of_value(self.slots[place], &value) {
+                worst = worst.max(Some(misfit));
+                compares_misfit |= own.iter().any(|it| it.operator.is_bound()) || totalled.iter().any(|it| is_own(it));
+            } else if !self.meets(place, &value, &own) {
+                return false;
+            }
+        }
+
+        // Only an entity that surely has its rows is found by the queries that take its wrong value as it is.
+        worst != Some(Misfit::Kept) || self.has_arrays() || compares_misfit
+    }
+
+    /// True if the value of the field at this place may meet these conditions, which are on it or on its collated form.
+    fn meets(&self, place: usize, value: &Value, conditions: &[&Condition]) -> bool {
+        let field = &self.layout.fields()[place];
+        // An array in `on` has a row for each element, and so meets `ne` with any other one.
+        let decided = conditions.iter().filter(|it| self.array != Some(place) || it.operator != Operator::Ne);
+        let (plain, collated): (Vec<_>, Vec<_>) =
+            decided.map(|it| (*it).clone()).partition(|it| it.field == field.name());
+
+        Condition::all_hold(&plain, value)
+            && field.collation().is_none_or(|it| Condition::all_hold(&collated, &it.apply(value.as_bytes())))
     }
 
     fn has_arrays(&self) -> bool {

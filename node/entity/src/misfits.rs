@@ -14,7 +14,7 @@ pub(crate) struct Checks(Vec<Check>);
 /// The effect of a wrong value. With either, the index counts its entity as unreadable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Misfit {
-    /// The entity keeps its rows, so that queries find it as they did in release 0.3.0.
+    /// The entity keeps its rows, so only ranges and totals of that field can miss it.
     Kept,
     /// The entity gets no rows, because totals would take the value for an amount.
     LeftOut,
@@ -54,6 +54,12 @@ impl Checks {
 
     pub(crate) fn find(&self, fields: &Fields) -> Option<Misfit> {
         self.0.iter().filter_map(|check| check.find(fields)).max()
+    }
+
+    /// Judges the value of one field, or each element of its list.
+    pub(crate) fn of_value(&self, slot: usize, value: &Value) -> Option<Misfit> {
+        let check = self.0.iter().find(|check| check.slot == slot)?;
+        Value::elements(value.as_bytes()).find_map(|element| check.judge(element))
     }
 
     /// The slot of the first field with a wrong value.

@@ -1,4 +1,4 @@
-//! Reports the entities that indexes omit because of one of their values, in the shards that this node owns.
+//! Reports the entities that indexes cannot hold, in the shards that this node owns.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,13 +32,12 @@ async fn run(table: Arc<ShardTable>, text: Arc<Mutex<Option<String>>>, seams: Se
         while let Some(hosted) = shards.pop().filter(|_| named.len() < NAMED_MAX) {
             // A read fails while a snapshot is installed, and the next round repeats it.
             let found = omitted_entities(&hosted.shard).await.unwrap_or_default();
-            named.extend(found.iter().map(|(key, field)| format!("{} ({field})", key.as_str().escape_debug())));
+            named.extend(found.iter().map(|(key, cause)| format!("{} ({cause})", key.as_str().escape_debug())));
         }
 
         named.truncate(NAMED_MAX);
         *text.lock() = (!named.is_empty()).then(|| {
-            let cause = "an indexed array is too large or a value has the wrong type";
-            format!("queries may omit entities in which {cause}, such as {}", named.join(", "))
+            format!("indexes cannot hold some entities, so queries that might match them fail: {}", named.join(", "))
         });
     }
 }

@@ -177,6 +177,7 @@ impl Service {
         let registry = self.registry();
         let mut plan = Plan::new(&registry, selection)?;
         plan.check_distinct(group)?;
+        plan.has_member = audience.has_member();
         (plan.viewers, plan.user) = (audience.viewers(), audience.user);
         if let Some(includes) = includes {
             plan.include(&registry, includes)?;
@@ -244,7 +245,7 @@ fn is_member(user: Option<&EndUser>) -> bool {
 /// Adds the parts without a replica here, and names the owners of all that are not covered.
 fn complete(coverage: &mut Coverage, not_hosted: Vec<PartId>, owners: &Owners, has_member: bool) {
     if has_member {
-        // The count includes the entities of other users, so this one learns only that some of its own may be missing.
+        // The count may include the entities of other users, so this one learns only that some of its own may be missing.
         coverage.unreadable = coverage.unreadable.min(1);
     }
     coverage.not_owned.extend(not_hosted);

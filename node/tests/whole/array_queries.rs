@@ -240,15 +240,17 @@ async fn misused_arrays_and_lists_are_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_oversized_array_counts_as_unreadable() {
+async fn an_oversized_array_is_refused() {
     let cluster = small_cluster().await;
-    for (elements, groups, unreadable) in [(256, 256, Value::Null), (257, 0, json!(1)), (2, 2, Value::Null)] {
-        put(&cluster, "a", &json!({ "tags": (0..elements).collect::<BTreeSet<_>>(), "status": "new" })).await;
-        let totals = cluster.get("/v1/totals/document?group=tags[]").await.json();
-        assert_eq!((totals["groups"].as_array().unwrap().len(), &totals["unreadable"]), (groups, &unreadable));
-        let plain = cluster.get("/v1/totals/document?where=status:eq:new").await.json();
-        assert_eq!(plain, json!({ "groups": [{ "key": {}, "count": 1 }] }));
-    }
+    let document = |elements| json!({ "tags": (0..elements).collect::<BTreeSet<u32>>(), "status": "new" });
+    put(&cluster, "a", &document(256)).await;
+
+    let body = json!({ "value": document(257) }).to_string();
+    let refused =
+        cluster.ask("POST", "/v1/entities/document/a/put", &[("content-type", "application/json")], &body).await;
+    assert!(refused.status == 413 && refused.text().contains("the maximum is 256"), "{}", refused.text());
+    let totals = cluster.get("/v1/totals/document?group=tags[]").await.json();
+    assert_eq!(totals["groups"].as_array().unwrap().len(), 256);
 }
 
 #[tokio::test(start_paused = true)]

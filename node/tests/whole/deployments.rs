@@ -133,10 +133,9 @@ async fn a_repaired_migration_runs_again() {
     let view = deploy(&cluster, Proposal { accept, ..upload(&broken, 2, 1).into() }).await;
     assert_eq!(view.shards.iter().flat_map(|shard| &shard.migrations).map(|pass| pass.failed).sum::<u64>(), 2);
     assert_eq!((view.errors[0].file.as_deref(), view.errors[0].line), (Some("tally.js"), Some(12)));
-    assert_eq!(
-        (shapes(&cluster).await, cluster.get(SHAPES).await.json()["unreadable"].take()),
-        (json!([[1, 4]]), json!(2))
-    );
+    cluster.until("the totals are refused", async || cluster.get(SHAPES).await.code() == "incomplete").await;
+    let partial = cluster.get(&format!("{SHAPES}&partial=true")).await.json();
+    assert_eq!(partial, json!({ "groups": [{ "key": { "shape": 1 }, "count": 4 }], "unreadable": 2 }));
     let view = deploy(&cluster, upload(TALLY, 3, 1)).await;
     assert!(view.shards.iter().all(|shard| shard.migrations.is_empty()), "{view:?}");
     assert_eq!(shapes(&cluster).await, json!([[1, 6]]));

@@ -103,7 +103,8 @@ async fn a_tenant_is_answered_during_a_migration() {
         shop.tag(&format!("{line:03}"), json!([if line == 0 { "bad" } else { "x" }])).await;
     }
 
-    let (deploying, path) = (format!("{index}, {}", MIGRATIONS[0]), "/v1/totals/order.line?where=@tenant:eq:a");
+    let (deploying, path) =
+        (format!("{index}, {}", MIGRATIONS[0]), "/v1/totals/order.line?where=@tenant:eq:a&partial=true");
     let asking = async {
         loop {
             let answer = shop.0.get(path).await.json();
@@ -200,7 +201,7 @@ async fn a_write_cannot_leave_a_named_index() {
 
 #[tokio::test(start_paused = true)]
 async fn a_too_long_array_is_named_except_to_end_users() {
-    let shop = Shop::start(|_| {}).await.with_lines("indexes: [{ on: ['@tenant', 'tags[]'] }]").await;
+    let shop = Shop::start(|_| {}).await.with_lines("").await;
     shop.tag("long", tags(300)).await;
     shop.tag("other", tags(300)).await;
     shop.refuses(release(INDEX), "the index tags would omit 2 of the tried entities, such as order.line/a/long").await;

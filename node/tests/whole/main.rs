@@ -25,6 +25,7 @@ mod full_disks;
 mod growth;
 mod harms;
 mod histories;
+mod incomplete_answers;
 mod issuers;
 mod lifecycle;
 mod limits;

@@ -24,7 +24,7 @@ async fn get(shop: &Shop, path: &str) -> Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn values_of_a_rolled_back_type_count_as_unreadable() {
+async fn values_of_a_rolled_back_type_fail_their_totals() {
     let time = "2027-03-01T10:00:00.000Z";
     for (narrow, wide, [good, bad], total, rows) in [
         ("t.decimal(2)", "t.string()", [json!("1.00"), json!("100.125")], "sum", 1),
@@ -42,17 +42,22 @@ async fn values_of_a_rolled_back_type_count_as_unreadable() {
 
         shop.deploy(release(narrow)).await;
         let path = format!("totals/order?{total}=profile.v");
-        let totals = get(&shop, &path).await;
+        let totals = get(&shop, &format!("{path}&partial=true")).await;
         let group = &totals["groups"][0];
         assert_eq!(
             json!([group[total]["profile.v"], group["count"], totals["unreadable"]]),
             json!([good, rows + 1, 1])
         );
+        assert_eq!(shop.0.get(&format!("/v1/{path}")).await.code(), "incomplete", "{wide}");
+        // An entity that has its rows is found by all queries that do not compare the wrong value.
         for query in
             ["entities/order?order=profile.v", "entities/order?order=profile.n", "totals/order?group=profile.v"]
         {
-            assert_eq!(get(&shop, query).await["unreadable"], 1, "{wide}: {query}");
+            let partial = get(&shop, &format!("{query}&partial=true")).await;
+            assert_eq!(partial["unreadable"].is_null(), rows == 2, "{wide}: {query}");
         }
+        let others = get(&shop, &format!("{path}&where=profile.n:eq:7")).await;
+        assert_eq!(others["groups"][0]["count"], 0, "{wide}");
 
         assert_eq!(shop.put("bad", json!({ "n": 1 })).await["v"], bad, "the entity stays usable");
         assert_eq!(shop.run("order/good/put", json!({ "v": bad })).await.status, 500, "{wide}");
@@ -76,5 +81,6 @@ async fn text_becomes_a_time_with_a_migration_or_a_warning() {
     assert!(changes.contains("the indexed field profile.v becomes a time"), "{changes}");
     shop.put("d", json!({ "v": "never" })).await;
     let page = get(&shop, "entities/order?where=profile.v:eq:never").await;
-    assert_eq!(json!([page["entities"][0]["id"], page["unreadable"]]), json!(["d", 2]));
+    assert_eq!(json!([page["entities"][0]["id"], page["unreadable"]]), json!(["d", null]));
+    assert_eq!(shop.0.get("/v1/entities/order?where=profile.v:ge:2027").await.code(), "incomplete");
 }

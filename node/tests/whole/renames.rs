@@ -132,7 +132,10 @@ async fn rolled_back_kinds_keep_their_events() {
 async fn findings_name_omitted_entities_and_fields() {
     let shop = Shop::start(|_| {}).await;
     let index = "indexes: [{ on: ['profile.n', 'profile.tags[]'] }]";
-    shop.deploy(order("tags: t.optional(t.array(t.integer()))", index)).await;
+    let release = |more| order("tags: t.optional(t.array(t.integer()))", more);
+    shop.deploy(release("")).await;
+    shop.put("a", json!({ "tags": (0..400).collect::<Vec<u32>>() })).await;
+    shop.deploy(release(index)).await;
 
     for (count, is_named) in [(300, true), (3, false)] {
         shop.put("a", json!({ "tags": (0..count).collect::<Vec<u32>>() })).await;

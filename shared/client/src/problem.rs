@@ -100,6 +100,8 @@ pub enum Code {
     NoIndex,
     /// The totals have too many groups or rows.
     TooBroad,
+    /// The index cannot hold an entity that might match the query. See [`Query::partial`](crate::Query::partial).
+    Incomplete,
     /// The feed is not switched on for the kind.
     NoFeed,
     /// The sender has already used a higher [sequence number](crate::Execute::sequence) at this entity. The outcome of this
@@ -211,7 +213,7 @@ impl fmt::Display for Problem {
 }
 
 impl Code {
-    const KNOWN: [Self; 23] = [
+    const KNOWN: [Self; 24] = [
         Self::InvalidRequest,
         Self::Unauthenticated,
         Self::Forbidden,
@@ -235,6 +237,7 @@ impl Code {
         Self::TooBroad,
         Self::NoFeed,
         Self::Repeated,
+        Self::Incomplete,
     ];
 
     fn of(text: &str) -> Self {
@@ -267,6 +270,7 @@ impl Code {
             Self::TooBroad => "too-broad",
             Self::NoFeed => "no-feed",
             Self::Repeated => "repeated",
+            Self::Incomplete => "incomplete",
             Self::Other(code) => code,
         }
     }

@@ -86,7 +86,7 @@ pub struct Matches {
     pub included: Vec<Included>,
     /// The cursor of the next page.
     pub next: Option<String>,
-    /// Not 0 if entities may be left out, because their states cannot be read or their indexed arrays are too large.
+    /// With [`partial`](Query::partial): not 0 if entities may be left out.
     #[serde(default)]
     pub unreadable: u64,
 }
@@ -230,6 +230,13 @@ macro_rules! requests {
             /// On an array such as `labels[]`, the condition is about its elements.
             pub fn filter(mut self, field: &str, operator: Operator, value: impl Into<Value>) -> Self {
                 self.call.parameter("where", &operator.condition(field, &value.into()));
+                self
+            }
+
+            /// Allows an answer without the entities that the index cannot hold. Otherwise one that might match fails the request
+            /// with [`Code::Incomplete`](crate::Code).
+            pub fn partial(mut self) -> Self {
+                self.call.replace_parameter("partial", "true");
                 self
             }
 

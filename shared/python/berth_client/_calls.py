@@ -129,7 +129,7 @@ def query_call(kind: str, options: QueryOptions) -> Call:
     options = _options.checked(options, QueryOptions)
     included = ["state"] * bool(options.get("states")) + _options.names(options.get("include"))
     parameters: list[tuple[str, object]] = [*_options.conditions("where", options.get("where")), *(("include", name) for name in included)]
-    parameters += [(name, options.get(name)) for name in ("order", "prefix", "limit", "cursor")]
+    parameters += [(name, options.get(name)) for name in ("order", "prefix", "limit", "cursor", "partial")]
     return read_call(f"/v1/entities/{_options.name('kind', kind)}", parameters, options)
 
 
@@ -140,8 +140,6 @@ def read(session: Session, call: Call, parse: Callable[[Any], T]) -> Operation[T
 def query(session: Session, kind: str, options: QueryOptions) -> Emitter[Match[Any]]:
     while True:
         found = yield from read(session, query_call(kind, options), page_of)
-        if found.unreadable:
-            LOG.warning("a query of %s may lack entities whose states or indexed values cannot be read", kind)
         for match in found.entities:
             yield Emit(match)
         if found.next is None:
@@ -152,7 +150,9 @@ def query(session: Session, kind: str, options: QueryOptions) -> Emitter[Match[A
 def totals_call(kind: str, options: TotalsOptions) -> Call:
     options = _options.checked(options, TotalsOptions)
     fields = [(name, field) for name in ("group", "sum", "min", "max") for field in _options.names(cast(Any, options.get(name)))]
-    return read_call(f"/v1/totals/{_options.name('kind', kind)}", [*_options.conditions("where", options.get("where")), *fields], options)
+    parameters: list[tuple[str, object]] = [*_options.conditions("where", options.get("where")), *fields]
+    parameters.append(("partial", options.get("partial")))
+    return read_call(f"/v1/totals/{_options.name('kind', kind)}", parameters, options)
 
 
 def feed_request(options: FilterOptions) -> dict[str, Any]:

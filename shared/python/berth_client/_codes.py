@@ -12,6 +12,7 @@ class Code(enum.StrEnum):
     FORBIDDEN = "forbidden"
     HISTORY_CHANGED = "history-changed"
     IN_PROGRESS = "in-progress"
+    INCOMPLETE = "incomplete"
     INTERNAL = "internal"
     INVALID_REQUEST = "invalid-request"
     KEY_REUSED = "key-reused"

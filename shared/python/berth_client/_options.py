@@ -87,6 +87,8 @@ class QueryOptions(ReadOptions, total=False):
     states: bool | None
     include: Sequence[str] | None
     """Fields that refer to relatives, whose states the results then have in `included`."""
+    partial: bool | None
+    """Allows an answer without the entities that the index cannot hold, instead of the code `incomplete`."""
 
 
 class TotalsOptions(ReadOptions, total=False):
@@ -95,6 +97,7 @@ class TotalsOptions(ReadOptions, total=False):
     sum: Sequence[str] | None
     min: Sequence[str] | None
     max: Sequence[str] | None
+    partial: bool | None
 
 
 class FilterOptions(TypedDict, total=False):

@@ -106,7 +106,7 @@ class Page(Generic[State]):
     entities: list[Annotated[Match[State], Match]]
     next: str | None
     unreadable: int
-    """Not 0 if entities may be missing, because their states or indexed values cannot be read."""
+    """Not 0 if entities may be missing, which needs the option `partial`."""
 
 
 @dataclass(frozen=True)

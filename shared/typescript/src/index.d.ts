@@ -202,7 +202,7 @@ export interface Client<Kinds extends KindsShape<Kinds> = AnyKinds> {
   /** Reads all pages of a listing or query. */
   queryAll<Name extends keyof Kinds & string, Where extends string = string, Order extends string = string>(
     kind: Name,
-    query?: Query<FieldOf<Kinds, Name, Where>, OrderOf<Kinds, Name, Order>> & ReadOptions & QueryAllOptions,
+    query?: Query<FieldOf<Kinds, Name, Where>, OrderOf<Kinds, Name, Order>> & ReadOptions,
   ): AsyncGenerator<Listed<Kinds[Name]>, void>;
   /** Reports the first page of a query whenever it changes. It shares the connection of watches. */
   watchQuery<Name extends keyof Kinds & string, Where extends string = string, Order extends string = string>(
@@ -557,6 +557,8 @@ export interface LiveQuery<Name extends string = string, Order extends string = 
   states?: boolean;
   /** Fields of the index that are references. The page gets the entities that they name, as `included`. */
   include?: readonly Name[];
+  /** Allows an answer without the entities that the index cannot hold, instead of the code `incomplete`. */
+  partial?: boolean;
 }
 
 export interface Query<Name extends string = string, Order extends string = string> extends LiveQuery<Name, Order> {
@@ -593,13 +595,8 @@ export interface Page<Kind extends KindShape = AnyKind> {
   included?: Included<Kind>[];
   /** The `cursor` of the next page, or null on the last one. */
   next: string | null;
-  /** Present if entities may be left out, because their states or indexed values cannot be read. */
+  /** Present if entities may be left out, which needs `partial`. */
   unreadable?: number;
-}
-
-export interface QueryAllOptions {
-  /** Is called for the first page that has `unreadable`, before its entities. It may throw. The default warns on the console. */
-  onUnreadable?: (count: number) => void;
 }
 
 export interface TotalsQuery<Name extends string = string> {
@@ -608,6 +605,8 @@ export interface TotalsQuery<Name extends string = string> {
   sum?: readonly Name[];
   min?: readonly Name[];
   max?: readonly Name[];
+  /** Allows an answer without the entities that the index cannot hold, instead of the code `incomplete`. */
+  partial?: boolean;
 }
 
 /** The fields of a kind that are decimals. */

@@ -53,7 +53,7 @@ const RELOADS_MAX = 5;
  */
 export function watchPages(client, kind, query, listener, options = {}) {
   const transport = transportOf(client, "a client");
-  checkOptions(query, ["where", "order", "limit", "states", "include"]);
+  checkOptions(query, ["where", "order", "limit", "states", "include", "partial"]);
   queryCall(kind, query);
   if (!["undefined", "function"].includes(typeof options?.optimistic)) throw new TypeError("optimistic must be a function");
   const watcher = watcherOf(transport, listener, options, ["optimistic"]);

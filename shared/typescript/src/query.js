@@ -17,11 +17,12 @@ const AGGREGATES = /** @type {const} */ (["group", "sum", "min", "max"]);
  * @returns {Call}
  */
 export function queryCall(kind, query) {
-  checkOptions(query, ["where", "order", "prefix", "limit", "cursor", "through", "states", "include", ...READ_OPTIONS]);
+  checkOptions(query, ["where", "order", "prefix", "limit", "cursor", "through", "states", "include", "partial", ...READ_OPTIONS]);
   const { where, order, prefix, limit, cursor, through, states, include = [], consistency } = query;
   /** @type {Parameter[]} */
   const others = Object.entries({ order, prefix, limit, cursor, through, include: states ? "state" : undefined });
   for (const field of [include].flat()) others.push(["include", field]);
+  if (query.partial) others.push(["partial", "true"]);
   const path = ["entities", checkName("kind", kind)];
   return { method: "GET", path, query: [...conditions(where), ...others], consistency, member: "entities" };
 }
@@ -32,34 +33,28 @@ export function queryCall(kind, query) {
  * @returns {Call}
  */
 export function totalsCall(kind, query) {
-  checkOptions(query, ["where", ...AGGREGATES, ...READ_OPTIONS]);
+  checkOptions(query, ["where", "partial", ...AGGREGATES, ...READ_OPTIONS]);
   const parameters = conditions(query.where);
   for (const name of AGGREGATES) {
     for (const field of [query[name] ?? []].flat()) parameters.push([name, field]);
   }
+  if (query.partial) parameters.push(["partial", "true"]);
   return { method: "GET", path: ["totals", checkName("kind", kind)], query: parameters, consistency: query.consistency, member: "groups" };
 }
 
 /**
  * @param {Transport} transport
  * @param {string} kind
- * @param {import("./index.js").Query & ReadOptions & import("./index.js").QueryAllOptions} options
+ * @param {import("./index.js").Query & ReadOptions} query
  * @returns {AsyncGenerator<import("./index.js").Listed, void>}
  */
-export async function* queryAll(transport, kind, options) {
-  const warn = () => console.warn(`berth: a query of ${kind} may lack entities that its index cannot hold; see onUnreadable`);
-  const { onUnreadable = warn, ...query } = options;
+export async function* queryAll(transport, kind, query) {
   if ("include" in query) throw new TypeError("queryAll yields no pages, so it cannot have include; use query() with cursor");
   let { cursor } = query;
-  let isTold = false;
   const guard = transport.credentials.guard();
   do {
     const { body: page } = await transport.call(queryCall(kind, { ...query, cursor }), query);
     guard();
-    if (page.unreadable && !isTold) {
-      isTold = true;
-      onUnreadable(page.unreadable);
-    }
     for (const entity of page.entities) {
       yield entity;
       guard();

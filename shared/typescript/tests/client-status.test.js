@@ -123,15 +123,13 @@ test("a followed history notices lost events", async () => {
   }
 });
 
-test("queryAll tells once that entities may be missing", async (context) => {
-  const page = (id, more) => () => Response.json({ entities: [{ id }], next: id === "c" ? null : id, ...more });
-  const warn = context.mock.method(console, "warn", () => {});
-  const heard = [];
-  for (const options of [{ onUnreadable: (count) => heard.push(count) }, {}]) {
-    const { berth } = scripted([page("a"), page("b", { unreadable: 2 }), page("c", { unreadable: 2 })]);
-    for await (const { id } of berth.queryAll("seat", { ...OPEN, ...options })) heard.push(id);
-  }
-  assert.deepEqual([heard, warn.mock.callCount()], [["a", 2, "b", "c", "a", "b", "c"], 1]);
+test("only a query that allows it asks for a partial answer", async () => {
+  const answer = () => Response.json({ entities: [], groups: [], next: null });
+  const { berth, sent } = scripted([answer, answer, answer]);
+  await berth.query("seat", OPEN);
+  await berth.query("seat", { ...OPEN, partial: true });
+  await berth.totals("seat", { partial: true });
+  assert.deepEqual(sent.map(({ url }) => new URL(url).searchParams.get("partial")), [null, "true", "true"]);
 });
 
 test("an old stream goes on until the new one has taken over", ofHttp, async (context) => {

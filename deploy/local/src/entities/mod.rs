@@ -95,6 +95,9 @@ pub(crate) struct Find {
     /// Also print the entities that this field of the index refers to, after each page. Needs --where or --order. May be repeated.
     #[arg(long, value_name = "FIELD", requires = "query")]
     include: Vec<String>,
+    /// Leave out the entities that the index cannot hold, instead of failing.
+    #[arg(long, requires = "query")]
+    partial: bool,
     /// Only the ids that begin with this text.
     #[arg(long, value_name = "TEXT", conflicts_with_all = ["conditions", "order"])]
     prefix: Option<String>,
@@ -291,9 +294,10 @@ impl Find {
             Some(field) => query.descending(field),
             None => query.ascending(order),
         });
+        let query = if self.partial { query.partial() } else { query };
         let page = cursor.into_iter().fold(query, berth_client::Query::cursor).await?;
         if is_first && page.unreadable > 0 {
-            eprintln!("berth: {} entities are left out, because the index cannot read them", page.unreadable);
+            eprintln!("berth: {} entities may be left out, because the index cannot hold them", page.unreadable);
         }
         let lines =
             page.entities.iter().map(|found| show::entity(&found.id, found.version, found.state.as_ref(), json));

@@ -120,6 +120,7 @@ fn status_and_title(code: ProblemCode) -> (StatusCode, &'static str) {
         ProblemCode::RequestTimeout => (StatusCode::REQUEST_TIMEOUT, "Request timeout"),
         ProblemCode::Unauthenticated { .. } => (StatusCode::UNAUTHORIZED, "Unauthenticated"),
         ProblemCode::Forbidden { .. } | ProblemCode::CrossOrigin => (StatusCode::FORBIDDEN, "Forbidden"),
+        ProblemCode::Incomplete => (StatusCode::UNPROCESSABLE_ENTITY, "Incomplete"),
         ProblemCode::NotHandled => (StatusCode::CONFLICT, "Conflict"),
         ProblemCode::FailedDependency { .. } => (StatusCode::FAILED_DEPENDENCY, "Failed dependency"),
     }
@@ -229,6 +230,7 @@ mod tests {
             ProblemCode::RequestTimeout,
             ProblemCode::Unauthenticated { challenge: "" },
             ProblemCode::CrossOrigin,
+            ProblemCode::Incomplete,
             ProblemCode::FailedDependency { is_retryable: true },
         ];
         for code in Code::ALL.map(ProblemCode::Shared).into_iter().chain(own) {

@@ -12,7 +12,7 @@ use http::request::Parts;
 use super::prefer::Preferences;
 use super::{Api, Body, accept, answer, header, listing, live, query_string, uncached};
 use crate::nodes::Nodes;
-use crate::operations::parse::parse_consistency;
+use crate::operations::parse::{parse_consistency, parse_partial};
 use crate::operations::problem::Problem;
 use crate::operations::query::{Caller, Condition, Live, Order, QueryRequest, TotalsRequest};
 
@@ -90,8 +90,8 @@ impl<N: Nodes> Api<N> {
 }
 
 pub(super) fn parse_query(kind: &str, query: Option<&str>) -> Result<QueryRequest, Problem> {
-    let names = ["order", "limit", "cursor", "through", "consistency", "prefix"];
-    let ([order, limit, cursor, through, consistency, prefix], [conditions, mut include]) =
+    let names = ["order", "limit", "cursor", "through", "consistency", "partial", "prefix"];
+    let ([order, limit, cursor, through, consistency, partial, prefix], [conditions, mut include]) =
         query_string::with_lists(query, names, ["where", "include"])?;
     if prefix.is_some() {
         return Err(Problem::invalid(
@@ -110,14 +110,16 @@ pub(super) fn parse_query(kind: &str, query: Option<&str>) -> Result<QueryReques
         through,
         references: include,
         consistency: parse_consistency(consistency.as_deref())?,
+        may_be_partial: parse_partial(partial.as_deref())?,
     })
 }
 
 pub(super) fn parse_totals(kind: &str, query: Option<&str>) -> Result<TotalsRequest, Problem> {
-    let ([consistency], [conditions, group, sum, min, max]) =
-        query_string::with_lists(query, ["consistency"], ["where", "group", "sum", "min", "max"])?;
+    let ([consistency, partial], [conditions, group, sum, min, max]) =
+        query_string::with_lists(query, ["consistency", "partial"], ["where", "group", "sum", "min", "max"])?;
     let (conditions, consistency) = (parse_conditions(&conditions)?, parse_consistency(consistency.as_deref())?);
-    Ok(TotalsRequest { kind: kind.to_owned(), conditions, group, sum, min, max, consistency })
+    let may_be_partial = parse_partial(partial.as_deref())?;
+    Ok(TotalsRequest { kind: kind.to_owned(), conditions, group, sum, min, max, consistency, may_be_partial })
 }
 
 fn parse_conditions(texts: &[String]) -> Result<Vec<Condition>, Problem> {
@@ -146,5 +148,6 @@ fn parameters(request: &QueryRequest) -> Vec<(&'static str, String)> {
         .chain(references)
         .chain(request.through.clone().map(|cursor| ("through", cursor)))
         .chain(consistency.map(|level| ("consistency", level.to_owned())))
+        .chain(request.may_be_partial.then(|| ("partial", "true".to_owned())))
         .collect()
 }

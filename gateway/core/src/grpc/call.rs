@@ -14,13 +14,14 @@ use tonic::Status;
 
 use crate::operations::credential::Credential;
 use crate::operations::header::{BERTH_HISTORY, parse_history};
-use crate::operations::parse::{parse_force, parse_upcast};
+use crate::operations::parse::{parse_force, parse_partial, parse_upcast};
 use crate::operations::problem::Problem;
 use crate::operations::{DEADLINE_DEFAULT, DEADLINE_SECONDS_MAX, sequence};
 
 const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 const UPCAST: HeaderName = HeaderName::from_static("berth-upcast");
 const FORCE: HeaderName = HeaderName::from_static("berth-force");
+const PARTIAL: HeaderName = HeaderName::from_static("berth-partial");
 /// Maximum number of digits in a time-out.
 const TIMEOUT_DIGITS_MAX: usize = 8;
 
@@ -46,6 +47,8 @@ pub(super) struct Call {
     pub(super) upcasts: bool,
     /// Likewise, the metadata `berth-force`.
     pub(super) is_forced: bool,
+    /// Likewise, the metadata `berth-partial`.
+    pub(super) may_be_partial: bool,
     /// Likewise, the metadata `berth-history`, in which all versions of the request count.
     pub(super) history: Option<History>,
 }
@@ -80,6 +83,7 @@ impl Call {
             sequence,
             upcasts,
             is_forced: parse_force(headers.get(FORCE).map(|value| value.to_str().unwrap_or_default()))?,
+            may_be_partial: parse_partial(headers.get(PARTIAL).map(|value| value.to_str().unwrap_or_default()))?,
             history: history.transpose()?,
             credential: None,
         })

@@ -100,14 +100,14 @@ fn list(data: &[u8]) {
 
 fn query(data: &[u8]) {
     let Some(asked) = read::<QueryRequest>(data) else { return };
-    if let Some(request) = accepted(queries::query_request(asked.clone())) {
+    if let Some(request) = accepted(queries::query_request(asked.clone(), false)) {
         assert_eq!(request.conditions.len(), asked.conditions.len(), "no condition is dropped");
     }
 }
 
 fn totals(data: &[u8]) {
     let Some(asked) = read::<TotalsRequest>(data) else { return };
-    if let Some(request) = accepted(queries::totals_request(asked.clone())) {
+    if let Some(request) = accepted(queries::totals_request(asked.clone(), false)) {
         assert_eq!(request.conditions.len(), asked.conditions.len(), "no condition is dropped");
     }
 }

@@ -36,7 +36,7 @@ impl<N: Nodes> Queries for Service<N> {
         let (call, asked) = (Call::of(&request)?, request.into_inner());
         let found = async {
             let session = self.open(&asked.kind, &asked.session, &call)?;
-            let request = query_request(asked)?;
+            let request = query_request(asked, call.may_be_partial)?;
             let answer = self.operations.queries.query(&request, self.caller(&session, &call)).await?;
             Ok(Response::new(page(&request.kind, answer)))
         };
@@ -47,7 +47,11 @@ impl<N: Nodes> Queries for Service<N> {
         let (call, asked) = (Call::of(&request)?, request.into_inner());
         let counted = async {
             let session = self.open(&asked.kind, &asked.session, &call)?;
-            let answer = self.operations.queries.totals(&totals_request(asked)?, self.caller(&session, &call)).await?;
+            let answer = self
+                .operations
+                .queries
+                .totals(&totals_request(asked, call.may_be_partial)?, self.caller(&session, &call))
+                .await?;
             Ok(Response::new(totals(answer)))
         };
         self.finish(counted.await, &call).await
@@ -59,7 +63,11 @@ impl<N: Nodes> Queries for Service<N> {
         let (call, asked) = (Call::of(&request)?, request.into_inner());
         let begun = async {
             let (session, kind) = (self.open(&asked.kind, &asked.session, &call)?, asked.kind.clone());
-            let live = self.operations.live_queries.query(query_request(asked)?, self.caller(&session, &call)).await?;
+            let live = self
+                .operations
+                .live_queries
+                .query(query_request(asked, call.may_be_partial)?, self.caller(&session, &call))
+                .await?;
             Ok(self.stream_changes(live, move |answer| page(&kind, answer), &call))
         };
         self.finish(begun.await, &call).await
@@ -71,8 +79,11 @@ impl<N: Nodes> Queries for Service<N> {
         let (call, asked) = (Call::of(&request)?, request.into_inner());
         let begun = async {
             let session = self.open(&asked.kind, &asked.session, &call)?;
-            let live =
-                self.operations.live_queries.totals(totals_request(asked)?, self.caller(&session, &call)).await?;
+            let live = self
+                .operations
+                .live_queries
+                .totals(totals_request(asked, call.may_be_partial)?, self.caller(&session, &call))
+                .await?;
             Ok(self.stream_changes(live, totals, &call))
         };
         self.finish(begun.await, &call).await
@@ -113,7 +124,7 @@ impl<N: Nodes> Service<N> {
     ) -> Result<(query::QueryRequest, Session), Refusal> {
         let request = asked.query.ok_or_else(|| Refusal::at("query")(Problem::invalid("query is missing")))?;
         let session = self.open(&request.kind, &request.session, call)?;
-        Ok((query::QueryRequest { references: asked.include, ..query_request(request)? }, session))
+        Ok((query::QueryRequest { references: asked.include, ..query_request(request, call.may_be_partial)? }, session))
     }
 
     /// Checks that the caller may read some entities of `kind`, and decodes its session. The operations narrow the rest.
@@ -152,7 +163,7 @@ pub(super) fn list_request(asked: ListRequest) -> query::ListRequest {
     query::ListRequest { kind: asked.kind, prefix: asked.prefix, paging }
 }
 
-pub(super) fn query_request(asked: QueryRequest) -> Result<query::QueryRequest, Refusal> {
+pub(super) fn query_request(asked: QueryRequest, may_be_partial: bool) -> Result<query::QueryRequest, Refusal> {
     Ok(query::QueryRequest {
         kind: asked.kind,
         conditions: conditions(asked.conditions)?,
@@ -161,13 +172,14 @@ pub(super) fn query_request(asked: QueryRequest) -> Result<query::QueryRequest, 
         through: None,
         references: Vec::new(),
         consistency: service::consistency(asked.consistency)?,
+        may_be_partial,
     })
 }
 
-pub(super) fn totals_request(asked: TotalsRequest) -> Result<query::TotalsRequest, Refusal> {
+pub(super) fn totals_request(asked: TotalsRequest, may_be_partial: bool) -> Result<query::TotalsRequest, Refusal> {
     let TotalsRequest { kind, conditions: asked, group, sum, min, max, consistency, session: _ } = asked;
     let (conditions, consistency) = (conditions(asked)?, service::consistency(consistency)?);
-    Ok(query::TotalsRequest { kind, conditions, group, sum, min, max, consistency })
+    Ok(query::TotalsRequest { kind, conditions, group, sum, min, max, consistency, may_be_partial })
 }
 
 fn paging(limit: u32, cursor: String, includes_state: bool) -> query::Paging {

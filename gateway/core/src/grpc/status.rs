@@ -145,7 +145,9 @@ fn code_of(code: ProblemCode) -> Code {
         ProblemCode::RequestTimeout => Code::Cancelled,
         ProblemCode::Unauthenticated { .. } => Code::Unauthenticated,
         ProblemCode::Forbidden { .. } | ProblemCode::CrossOrigin => Code::PermissionDenied,
-        ProblemCode::NotHandled | ProblemCode::FailedDependency { .. } => Code::FailedPrecondition,
+        ProblemCode::NotHandled | ProblemCode::Incomplete | ProblemCode::FailedDependency { .. } => {
+            Code::FailedPrecondition
+        }
     }
 }
 

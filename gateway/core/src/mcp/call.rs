@@ -172,6 +172,7 @@ impl<'a> Call<'a> {
                 min: given.texts("min")?,
                 max: given.texts("max")?,
                 consistency: Consistency::Linearizable,
+                may_be_partial: false,
             }),
         })
     }
@@ -267,6 +268,7 @@ impl<'a> Arguments<'a> {
                 through: None,
                 references,
                 consistency: Consistency::Linearizable,
+                may_be_partial: false,
             })),
             (false, Some(_)) => Err(Problem::invalid(
                 "idPrefix cannot be combined with where or order; @tenant:eq:NAME selects the ids that begin with NAME/",

@@ -95,6 +95,11 @@ pub(crate) fn parse_upcast(text: Option<&str>) -> Result<bool, Problem> {
     text.map_or(Ok(false), |text| text.parse().map_err(|_| Problem::invalid("upcast must be true or false")))
 }
 
+/// Parses whether the answer to a query may lack entities that its index cannot hold.
+pub(crate) fn parse_partial(text: Option<&str>) -> Result<bool, Problem> {
+    text.map_or(Ok(false), |text| text.parse().map_err(|_| Problem::invalid("partial must be true or false")))
+}
+
 /// Parses whether a deletion skips the kind's `deletable`.
 pub(crate) fn parse_force(text: Option<&str>) -> Result<bool, Problem> {
     match text {

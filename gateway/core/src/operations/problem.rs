@@ -81,6 +81,8 @@ pub(crate) enum ProblemCode {
     CrossOrigin,
     /// In the console, a retry or a drop has left a message parked. In a socket, a token is that of another user.
     NotHandled,
+    /// The answer to a query would lack entities that its index cannot hold.
+    Incomplete,
     /// In a batch, an earlier command of the same entity has failed. This one is worth another attempt only if that one is.
     FailedDependency {
         is_retryable: bool,
@@ -183,6 +185,15 @@ impl Problem {
 
     pub(crate) fn not_handled(detail: &'static str) -> Self {
         Self::of(ProblemCode::NotHandled, detail)
+    }
+
+    pub(crate) fn incomplete() -> Self {
+        Self::of(
+            ProblemCode::Incomplete,
+            "an entity that might match is not in the index, because its state cannot be read or migrated, an indexed array is too \
+            large, or an indexed value has the wrong type. `berth status` names it. Repair or delete that entity, or ask for an \
+            answer without it, in REST with partial=true",
+        )
     }
 
     /// Refuses a command of a batch, because it must not overtake the request at the place `earlier`.
@@ -470,6 +481,7 @@ impl ProblemCode {
             Self::Unauthenticated { .. } => "unauthenticated",
             Self::Forbidden { .. } | Self::CrossOrigin => "forbidden",
             Self::NotHandled => "not-handled",
+            Self::Incomplete => "incomplete",
             Self::FailedDependency { .. } => "failed-dependency",
         }
     }

@@ -144,7 +144,8 @@ impl Client {
         while self.host.elapsed_nanos() < end {
             self.sleep(PAUSE_MILLIS).await;
             let consistency = if self.is_drawn(50) { "stale" } else { "linearizable" };
-            let path = format!("/v1/entities/tally?where=shape:ge:0&include=state&consistency={consistency}");
+            let path =
+                format!("/v1/entities/tally?where=shape:ge:0&include=state&partial=true&consistency={consistency}");
             let answer = self.send("GET", &path, &[], "").await.ok().filter(|answer| answer.status == 200);
             let Some(page) = answer.and_then(|answer| answer.json()) else { continue };
             let shapes =

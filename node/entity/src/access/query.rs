@@ -13,8 +13,12 @@ use super::{Access, Range, members};
 impl Access {
     /// True if [`Self::check_query`] can allow this index to some user.
     pub fn offers(&self, index: &Definition) -> bool {
-        let is_of_rule = |field: &str| self.readers.named_fields().any(|path| has_values_of(field, path));
-        index.fields().all(|field| self.shows(field) || self.adds(field) || is_of_rule(field))
+        index.fields().all(|field| self.shows(field) || self.adds(field) || self.names_readers(field))
+    }
+
+    /// True if a rule for reading compares this indexed field with the user.
+    pub fn names_readers(&self, field: &str) -> bool {
+        self.readers.named_fields().any(|path| has_values_of(field, path))
     }
 
     /// Checks that a query reads only rows that `user` may see. Filtering its results would not be enough, because cursors hold

@@ -16,6 +16,7 @@ use super::sets::{description, sorted};
 use super::{or_panic, start};
 use crate::ambient::Ambient;
 use crate::erased::{self, CommandError, Kind, State, Verdict};
+use crate::indexes::Indexes;
 use crate::{Context, EntityKey, Message, Registry, Replicated, Timestamp};
 
 /// A test of one entity of a [`Replicated`] kind, whose documentation has an example. `when` methods run a step, and `then` methods
@@ -25,6 +26,7 @@ use crate::{Context, EntityKey, Message, Registry, Replicated, Timestamp};
 /// by a millisecond with each command, so a later command has the later stamp. Messages are recorded, and not delivered.
 pub struct Regions<R: Replicated> {
     kind: Arc<dyn Kind>,
+    indexes: Option<Arc<Indexes>>,
     key: EntityKey,
     by_name: BTreeMap<String, Region>,
     principal: String,
@@ -57,6 +59,7 @@ impl<R: Replicated> Regions<R> {
         Self {
             by_name: regions.into_iter().zip(1..).map(region).collect(),
             kind,
+            indexes: registry.indexes(R::KIND).cloned(),
             key: or_panic(EntityKey::new(R::KIND, "test")),
             principal: String::new(),
             now: start(),
@@ -216,7 +219,14 @@ impl<R: Replicated> Regions<R> {
         let context = Context { now: self.now, key: &self.key, version: *version, principal };
         // Each command has another time, and so other random values.
         let ambient = Ambient::new(self.now.as_micros().into());
-        match ambient.around(|| self.kind.decide_as(*origin, state, &command, &context)) {
+        let decided = ambient.around(|| self.kind.decide_as(*origin, state, &command, &context));
+        let within_indexes = |verdict| match (&verdict, &self.indexes) {
+            (Verdict::Accepted(accepted), Some(indexes)) => {
+                indexes.check_write(self.key.id(), state, &accepted.state).map(|()| verdict)
+            }
+            _ => Ok(verdict),
+        };
+        match decided.and_then(within_indexes) {
             Ok(Verdict::Accepted(accepted)) => {
                 self.write(region, accepted.events.len(), accepted.state);
                 (self.reply, self.messages) = (serde_json::from_slice(&accepted.reply).ok(), accepted.messages);

@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 use berth_node_entity::access::Standing;
 use berth_node_entity::ambient::Ambient;
 use berth_node_entity::erased::{self, Accepted, Rejected, State};
-use berth_node_entity::{Context, Timestamp, family};
+use berth_node_entity::{Context, Registry, Timestamp, family};
 use berth_node_storage::record::{EventBody, Outcome, Status};
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
@@ -70,6 +70,18 @@ pub(super) fn decide_admitted(
         | Action::Invalid { .. } => unchanged(view, command),
     };
     limits_as_refusals(view, verdict)
+}
+
+/// Turns a verdict into a refusal if it drops its entity from an index. If a decision asks for relatives, the driver checks that.
+pub(super) fn within_indexes(
+    registry: &Registry,
+    view: &View,
+    command: &Command,
+    verdict: Verdict,
+) -> Result<Verdict, erased::Error> {
+    let indexes = registry.indexes(command.key.kind()).filter(|_| command.is_run());
+    let checked = indexes.map_or(Ok(()), |it| it.check_write(command.key.id(), &view.state, &verdict.state));
+    limits_as_refusals(view, checked.map(|()| verdict))
 }
 
 fn limits_as_refusals(view: &View, verdict: Result<Verdict, erased::Error>) -> Result<Verdict, erased::Error> {

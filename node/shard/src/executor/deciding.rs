@@ -18,7 +18,7 @@ use super::agenda::{calls, internal, lifecycle, limits};
 use super::ahead::{Computed, Place, Scripted};
 use super::basis::Basis;
 use super::command::{Action, Command};
-use super::decide::decide;
+use super::decide::{decide, within_indexes};
 use super::failures::script_failed;
 use super::family::grouping::RecordGroup;
 use super::family::kin::Kin;
@@ -209,7 +209,7 @@ fn direct_verdict(
             Err(erased::Error::Asks(_)) if origin.is_none() => {
                 decide_with_kin(basis, view, command, time_micros, loaded)?
             }
-            decided => decided?,
+            decided => within_indexes(&basis.families.registry, view, command, decided?)?,
         },
     };
 

@@ -13,7 +13,6 @@ use berth_shared::key::EntityKey;
 use berth_shared::part::PartId;
 use berth_shared::protocol::changes::{Answer, KEY_BYTES_MAX, SAME_VALUES, Touched};
 use berth_shared::protocol::message::ReadPosition;
-use berth_shared::protocol::query::row::UNREADABLE;
 use berth_shared::seam::Seams;
 
 use crate::reads::reader::Reader;
@@ -105,12 +104,9 @@ fn keys<'a>(indexes: Option<&'a Indexes>, change: &Change) -> Vec<(Cow<'a, [Stri
     for index in indexes.into_iter().flat_map(Indexes::iter) {
         let of = |all: &Option<IndexKeys>| all.iter().flat_map(|all| all.of_index(index.hash)).collect::<Vec<_>>();
         let (old, new) = (of(&change.old), of(&change.new));
-        // Queries only count the unreadable entities, so one that stays unreadable changes no answer.
-        if old != new || old.iter().any(|key| key.first() != Some(&UNREADABLE)) {
-            let (on, is_same) =
-                (&index.layout.stored().on[..], old == new && change.same_carried.contains(&index.hash));
-            keys.extend(old.iter().chain(&new).map(|key| (Cow::Borrowed(on), is_same, key.to_vec())));
-        }
+        let on = &index.layout.stored().on[..];
+        let is_same = old == new && change.same_carried.contains(&index.hash);
+        keys.extend(old.iter().chain(&new).map(|key| (Cow::Borrowed(on), is_same, key.to_vec())));
     }
     keys
 }

@@ -191,8 +191,8 @@ pub struct Coverage {
     /// Bounds the staleness of the shards that were read with [`Consistency::Stale`]: everything acknowledged longer ago than this
     /// is included. `None` if there is no such shard, or a replica cannot tell.
     pub lag_micros: Option<u64>,
-    /// Entities whose state this node cannot read, or whose indexed array is too large, so that it cannot tell whether they match. Only conditions on [`TENANT`], [`PARENT`] and the
-    /// prefix of ids apply to them. At most 1,000 are counted in each shard.
+    /// Not 0 if the answer may have missed entities that the index cannot hold. At most 1,000 are counted in each shard. Nodes of
+    /// 0.7.0 count all such entities that meet the conditions on ids.
     pub unreadable: u64,
 }
 

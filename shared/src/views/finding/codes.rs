@@ -169,7 +169,7 @@ codes! {
     ValuesUnclaimed: "values-unclaimed", Warning, "deploy-kinds.md#unique-values-are-not-claimed";
     /// A kind in Rust no longer reads a field that has stored values, so retention keeps their events.
     ValuesUnread: "values-unread", Warning, "refolded-states.md";
-    /// An index counts entities as unreadable, because an array is too large or a value has the wrong type.
+    /// An index cannot hold some entities, so the queries that they might match fail.
     RowsOmitted: "rows-omitted", Warning, "deploy-kinds.md#an-index-omits-entities";
     /// A background job has waited for a minute.
     JobStalled: "job-stalled", Warning, "monitoring.md#background-jobs";

@@ -98,6 +98,11 @@ impl Operator {
         }
     }
 
+    /// True for the operators that depend on the order of values.
+    pub fn is_bound(self) -> bool {
+        matches!(self, Self::Lt | Self::Le | Self::Gt | Self::Ge)
+    }
+
     /// True if both the field and the operand must be text.
     pub fn needs_text(self) -> bool {
         self == Self::Prefix || self.finds_words()

@@ -185,7 +185,7 @@ impl TypedField {
     }
 
     fn text_operand(&self, operator: Operator, text: &str) -> Result<Value, Refusal> {
-        let is_bound = matches!(operator, Operator::Lt | Operator::Le | Operator::Gt | Operator::Ge);
+        let is_bound = operator.is_bound();
         if self.types.time || self.has_times() {
             let restored = with_plus(text);
             return match (Time::parse(&restored), self.text) {

@@ -23,6 +23,8 @@ use std::fmt;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::field_path::FieldPath;
+
 /// Longer text is cut to this length, and followed by its hash. It still compares exactly for equality, and with any shorter text.
 pub const TEXT_BYTES_MAX: usize = 256;
 
@@ -111,6 +113,15 @@ impl Value {
             },
             serde_json::Value::String(text) => Self::text(text),
             _ => Self::null(),
+        }
+    }
+
+    /// The value of a field in a state. That of an array field is the list of its elements, as the state has them.
+    pub fn in_state(path: &FieldPath, state: &serde_json::Value) -> Self {
+        let mut all: Vec<_> = path.values(state).into_iter().map(Self::from_json).collect();
+        match path.is_array() {
+            true => Self::list(&all.iter().map(Self::as_bytes).collect::<Vec<_>>()),
+            false => all.pop().unwrap_or_else(Self::null),
         }
     }
 

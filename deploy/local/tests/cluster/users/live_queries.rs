@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use berth_node::entity::{Index, Registry};
+use berth_testkit::TestCluster;
 use berth_testkit::http::ask;
-use berth_testkit::{TestCluster, Warnings};
 use serde_json::{Value, json};
 
 use super::{Caller, Stream, await_indexes, cluster, open_room};
@@ -55,28 +55,17 @@ async fn a_write_runs_only_the_queries_it_may_affect() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_are_told_of_a_team_that_outgrows_its_index() {
+async fn a_team_cannot_outgrow_its_index() {
     let cluster = cluster([]).start().await;
     await_indexes(&cluster).await;
     open_room(&cluster).await;
-    let (alice, bob, warnings) = (Caller(&cluster, "alice"), Caller(&cluster, "bob"), Warnings::of("query"));
+    let alice = Caller(&cluster, "alice");
     let users: Vec<_> = (2..Index::ELEMENTS_MAX).map(|number| format!("key:{number}")).collect();
     alice.run("room/a/invite", json!({ "users": users })).await;
-    let paths = ["entities", "totals"].map(|of| format!("/v1/{of}/room?where=members[]:eq:key:bob"));
-    let mut stream = watch(bob, &[&paths[0]]).await;
-    let found = latest(&mut stream, &cluster).await["result"].take();
-    assert_eq!((&found["entities"][0]["id"], &found["unreadable"]), (&json!("a"), &Value::Null));
 
-    alice.run("room/a/invite", json!({ "users": ["key:eve"] })).await;
-    assert_eq!(latest(&mut stream, &cluster).await["result"]["unreadable"], 1);
-    for path in &paths {
-        assert_eq!(bob.get(path).await["unreadable"], 1, "{path}");
-    }
-    assert!(warnings.take().iter().any(|line| line.contains("queries leave out this entity")));
-
-    Caller(&cluster, "eve").run("room/a/leave", json!({})).await;
-    let found = latest(&mut stream, &cluster).await["result"].take();
-    assert_eq!((&found["entities"][0]["id"], &found["unreadable"]), (&json!("a"), &Value::Null));
+    assert_eq!(alice.send("POST room/a/invite", &[], r#"{"users":["key:eve"]}"#).await.status, 413);
+    let found = Caller(&cluster, "bob").get("room?where=members[]:eq:key:bob").await;
+    assert_eq!(found["entities"][0]["id"], "a");
 }
 
 #[tokio::test(start_paused = true)]

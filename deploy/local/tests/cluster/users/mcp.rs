@@ -148,11 +148,11 @@ async fn mistakes_are_results_that_name_their_cause() {
 async fn large_states_are_read_in_parts() {
     let cluster = cluster([]).start().await;
     let agent = Caller(&cluster, "server");
-    let users: Vec<_> = (0..4000).map(|number| format!("key:user-{number}")).collect();
+    let users: Vec<_> = (0..250).map(|number| format!("key:user-{number:0200}")).collect();
     let result = agent.call("room_invite", json!({ "id": "a", "version": 0, "arguments": { "users": users } })).await;
     assert!(result["state"].is_null() && result["stateOmitted"].as_str().unwrap().contains("members"), "{result}");
     let read = async |pointer| agent.call("get", json!({ "kind": "room", "id": "a", "pointer": pointer })).await;
-    assert!(read("/members").await["stateOmitted"].as_str().unwrap().contains("4000 elements"));
-    assert_eq!(read("/members/7").await["state"], "key:user-7");
+    assert!(read("/members").await["stateOmitted"].as_str().unwrap().contains("250 elements"));
+    assert_eq!(read("/members/7").await["state"], users[7]);
     assert!(agent.call("history", json!({ "kind": "room", "id": "a" })).await["events"][0]["dataOmitted"].is_string());
 }

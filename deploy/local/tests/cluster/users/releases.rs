@@ -39,7 +39,7 @@ async fn deploy(cluster: &TestCluster, more: &str) {
     let accept = ["card/state/doorCode", "card/events/coded", "card/migrate"].map(str::to_owned).to_vec();
     let proposal = Proposal { modules: [("card.js".to_owned(), source)].into(), accept, ..Proposal::default() };
     assert!(cluster.gateways[0].deploy(proposal).await.unwrap().complete);
-    let is_settled = async || Caller(cluster, "server").status("GET card?order=topic").await == 200;
+    let is_settled = async || Caller(cluster, "server").status("GET card?order=topic&partial=true").await == 200;
     cluster.until("queries work", is_settled).await;
 }
 
@@ -117,12 +117,14 @@ async fn earlier_state_versions_stay_hidden() {
     assert_eq!(types(bob, "card/a").await, json!(["berth-hidden", "said", "said", "berth-hidden", "coded"]));
     assert_eq!(begun.messages(&cluster).await[1]["data"], json!({ "code": "xy" }), "a stream follows the deployment");
     assert_eq!(bob.run("card/a/say", json!({ "text": "hi" })).await["state"]["doorCode"], "xy");
-    assert_eq!(bob.get("card?order=topic").await["unreadable"], 1);
+    assert_eq!(bob.status("GET card?order=topic").await, 422);
+    let partial = bob.get("card?order=topic&include=state&partial=true").await;
+    assert!(partial["unreadable"] == 1 && !partial.to_string().contains(HIDDEN), "{partial}");
     for (request, text) in sweep(bob).await {
         assert!(!text.contains(HIDDEN) && !text.contains(DELTA), "{request}: {text}");
     }
 
-    // A member is told that the result may be incomplete, too.
+    // The entity also counts for the member whom its earlier state names.
     deploy(
         &cluster,
         &format!(
@@ -130,7 +132,7 @@ async fn earlier_state_versions_stay_hidden() {
         ),
     )
     .await;
-    assert_eq!(bob.get("card?where=owner:eq:key:bob").await["unreadable"], 1);
+    assert_eq!(bob.get("card?where=owner:eq:key:bob&partial=true").await["unreadable"], 1);
 }
 
 #[tokio::test(start_paused = true)]

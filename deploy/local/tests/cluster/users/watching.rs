@@ -66,8 +66,9 @@ async fn live_histories_follow_the_membership() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_thousand_members_share_one_poll() {
-    let names: Vec<String> = (0..1000).map(|number| format!("member-{number}")).collect();
+async fn many_members_share_one_poll() {
+    // As many as the room's index holds, with names that make their list too large for an ordinary view.
+    let names: Vec<String> = (0..255).map(|number| format!("member-{number:040}")).collect();
     let cluster = cluster(names.iter().map(|name| key(name, &["use"]))).start().await;
     let alice = Caller(&cluster, "alice");
     alice.run("room/a/open", json!({})).await;

@@ -72,6 +72,9 @@ shared! {
     force => "force", in_query("force",
         "Deletes the entity even if its kind says that it is not deletable. Needs the role `admin`, and is written to the audit log.",
         ObjectBuilder::new().schema_type(Type::Boolean).default(Some(json!(false))).build());
+    partial => "partial", in_query("partial",
+        "Lets a query or totals leave out the entities that the index cannot hold, where they would fail with `incomplete`.",
+        ObjectBuilder::new().schema_type(Type::Boolean).default(Some(json!(false))).build());
     after => "after", in_query("after", "The page starts after this version.",
         number(0).maximum(Some(usize::MAX)).default(Some(json!(0))).build());
     history => "history-name", in_query("history",

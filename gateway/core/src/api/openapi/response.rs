@@ -23,7 +23,7 @@ const fn refusal(status: u16, code: &'static str, when: &'static str) -> Refusal
 }
 
 /// All refusals of the API. A status may have several codes.
-pub(super) const REFUSALS: [Refusal; 28] = [
+pub(super) const REFUSALS: [Refusal; 29] = [
     refusal(400, "invalid-request", "a header, parameter, id or body is malformed; `errors` points into the body"),
     refusal(400, "no-index", "no index fits the query; `detail` has the declaration to add"),
     refusal(400, "no-feed", "the feed is not switched on for this kind"),
@@ -70,6 +70,7 @@ pub(super) const REFUSALS: [Refusal; 28] = [
         "the idempotency key belongs to another request, which may have been applied; a new key would have a second effect",
     ),
     refusal(422, "too-broad", "totals would have too many groups, or they or a live query would read too many rows"),
+    refusal(422, "incomplete", "the index cannot hold an entity that might match the query"),
     refusal(
         424,
         "failed-dependency",

@@ -167,7 +167,7 @@ struct Listing {
     included: Option<Vec<Included>>,
     /// The `cursor` of the next page; null on the last one.
     next: Option<String>,
-    /// The number of entities that may be missing, because their states or indexed values cannot be read. Absent if there are none.
+    /// With `partial`: the number of entities that may be missing, because the index cannot hold them. Absent if there are none.
     #[serde(skip_serializing_if = "Option::is_none")]
     unreadable: Option<u64>,
 }
@@ -205,7 +205,7 @@ struct Included {
 #[derive(JsonSchema)]
 struct Totals {
     groups: Vec<Group>,
-    /// The number of entities that may be missing, because their states or indexed values cannot be read. Absent if there are none.
+    /// With `partial`: the number of entities that may be missing, because the index cannot hold them. Absent if there are none.
     #[serde(skip_serializing_if = "Option::is_none")]
     unreadable: Option<u64>,
 }

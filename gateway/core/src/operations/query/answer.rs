@@ -27,7 +27,7 @@ pub(crate) struct FoundPage {
     pub(crate) included: Option<Vec<(String, Entity)>>,
     /// The cursor of the next page, if there may be one.
     pub(crate) next: Option<String>,
-    /// The number of entities that could not be considered, because their states cannot be read.
+    /// The number of entities that may be missing, because the index cannot hold them.
     pub(crate) unreadable: u64,
 }
 

@@ -133,6 +133,7 @@ mod tests {
             through: None,
             references: Vec::new(),
             consistency: Consistency::Linearizable,
+            may_be_partial: false,
         }
     }
 

@@ -35,6 +35,7 @@ pub(crate) fn cursor(data: &[u8]) {
         through: None,
         references: Vec::new(),
         consistency: Consistency::Linearizable,
+        may_be_partial: false,
     };
     let text = String::from_utf8_lossy(data);
     if let Ok(cursor) = Cursor::decode(&request, &text) {

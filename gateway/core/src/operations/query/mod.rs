@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use berth_shared::auth::{Principal, Role, Target};
 use berth_shared::backoff::Backoff;
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::Consistency;
@@ -73,6 +74,9 @@ trait Request: Send + Sync + 'static {
     /// Checks what can be checked without the kind's schema.
     fn question(&self) -> Result<Question<'_>, Problem>;
 
+    /// True if this answer may lack entities, and the request does not allow that.
+    fn is_incomplete(&self, content: &Self::Content) -> bool;
+
     /// Reads the rows from the nodes.
     fn read<'a, N: Nodes>(
         &'a self,
@@ -103,6 +107,10 @@ impl Request for QueryRequest {
         let references = &self.references[..];
         Question { order, references, cursor, through, ..Question::new(&self.kind, &self.conditions, self.consistency) }
             .checked()
+    }
+
+    fn is_incomplete(&self, content: &FoundPage) -> bool {
+        content.unreadable > 0 && !self.may_be_partial
     }
 
     fn read<'a, N: Nodes>(
@@ -180,6 +188,10 @@ impl Request for TotalsRequest {
         let totals = [&*self.group, &*self.sum, &*self.min, &*self.max];
         Question { totals, is_for_totals: true, ..Question::new(&self.kind, &self.conditions, self.consistency) }
             .checked()
+    }
+
+    fn is_incomplete(&self, content: &Totals) -> bool {
+        content.unreadable > 0 && !self.may_be_partial
     }
 
     fn read<'a, N: Nodes>(
@@ -337,6 +349,9 @@ impl<N: Nodes> Queries<N> {
                             problem => return Err(problem),
                         }
                     }
+                    Ok(answer) if request.is_incomplete(&answer.content) && !self.has_older_node() => {
+                        return Err(Problem::incomplete());
+                    }
                     result => return Ok(result?),
                 },
             };
@@ -344,6 +359,13 @@ impl<N: Nodes> Queries<N> {
                 return Err(problem);
             }
         }
+    }
+
+    /// A node of 0.7.0 also counts entities that cannot match, or that belong to other users. So its count refuses no answer.
+    fn has_older_node(&self) -> bool {
+        let nodes = self.forward.nodes();
+        let is_older = |version| version < ClusterVersion::INCOMPLETE_ANSWERS;
+        nodes.connected().iter().any(|address| nodes.version(address).is_some_and(is_older))
     }
 
     /// Tells an end user who has no usable index what would help. Only nodes know the rules, and they apply them before they look

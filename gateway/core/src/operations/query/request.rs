@@ -40,6 +40,8 @@ pub(crate) struct QueryRequest {
     /// The fields whose relatives are included.
     pub(crate) references: Vec<String>,
     pub(crate) consistency: Consistency,
+    /// True if the answer may lack entities that the index cannot hold.
+    pub(crate) may_be_partial: bool,
 }
 
 /// Counts and aggregates of the entities that meet all conditions. The four lists name fields.
@@ -52,6 +54,8 @@ pub(crate) struct TotalsRequest {
     pub(crate) min: Vec<String>,
     pub(crate) max: Vec<String>,
     pub(crate) consistency: Consistency,
+    /// True if the answer may lack entities that the index cannot hold.
+    pub(crate) may_be_partial: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -127,7 +127,7 @@ impl<'a> Kin<'a> {
                         }
                         verdict
                     }
-                    decided => self.within_indexes(view, command, decided?)?,
+                    decided => decide::within_indexes(self.registry, view, command, decided?)?,
                 }
             }
         };
@@ -148,16 +148,6 @@ impl<'a> Kin<'a> {
         let unchanged = self.seen[verdict.relatives.len()..].iter().cloned();
         verdict.relatives.extend(unchanged.map(|seen| Relative { seen, change: None, timers: None }));
         Ok(verdict)
-    }
-
-    /// Turns a verdict into a refusal if it drops its entity from a named index. If a decision asks for relatives, the
-    /// driver checks that.
-    fn within_indexes(&self, view: &View, command: &Command, verdict: Verdict) -> Result<Verdict, erased::Error> {
-        let indexes = self.registry.indexes(command.key.kind()).filter(|_| command.is_run());
-        match indexes.map(|indexes| indexes.check_write(command.key.id(), &view.state, &verdict.state)) {
-            Some(Err(excess)) => decide::conclude_run(view, command, Err(excess), None),
-            _ => Ok(verdict),
-        }
     }
 
     /// Code that was rolled back to cannot know the fields that a later deployment has added, so it cannot keep them from end users.

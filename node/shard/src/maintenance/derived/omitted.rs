@@ -1,10 +1,11 @@
-//! Finds entities that an index counts as unreadable because of one of their values. It only reads.
+//! Finds entities that an index cannot hold. It only reads.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use futures_util::future::BoxFuture;
 
+use berth_node_entity::erased::State;
 use berth_node_storage::store::{self, Direction};
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::query::row::{ABOVE, UNREADABLE};
@@ -15,7 +16,7 @@ use crate::state::derived::View;
 /// Limit on the entities that are looked at, per index of a shard.
 const ENTITIES_MAX: usize = 8;
 
-/// The first such entities of each index, each with the field that is at fault.
+/// The first such entities of each index, each with the field that is at fault, or another cause.
 pub fn omitted_entities(shard: &Shard) -> BoxFuture<'_, Result<Vec<(EntityKey, String)>, store::Error>> {
     Box::pin(async move {
         let (registry, mut found) = (shard.registry(), Vec::new());
@@ -30,12 +31,26 @@ pub fn omitted_entities(shard: &Shard) -> BoxFuture<'_, Result<Vec<(EntityKey, S
                 if shard.has_lost(&key) {
                     continue;
                 }
-                let state = shard.load(vec![key.clone()]).await?.remove(&key).and_then(|resident| resident.state);
-                let field = state.and_then(|state| indexes.faulty_field(key.id(), &state));
-                found.extend(field.map(|field| (key, field.to_owned())));
+                let Some(resident) = shard.load(vec![key.clone()]).await?.remove(&key) else { continue };
+                let cause = match &resident.state {
+                    Some(state) if has_failed_migration(shard, &key, state) => Some("its migration fails"),
+                    Some(state) => indexes.faulty_field(key.id(), state),
+                    None => Some("its state cannot be read"),
+                };
+                found.extend(cause.map(|cause| (key, cause.to_owned())));
             }
         }
         Ok(found)
+    })
+}
+
+/// True if the pass over its kind has left this state in an earlier version.
+fn has_failed_migration(shard: &Shard, key: &EntityKey, state: &State) -> bool {
+    let registry = shard.registry();
+    let script = registry.get(key.kind()).and_then(|kind| kind.script());
+    script.is_some_and(|script| {
+        let state_version = script.definition().state_version;
+        script.is_outdated(state) && !shard.machine().agenda.migration(key.kind(), state_version).blocks_queries()
     })
 }
 

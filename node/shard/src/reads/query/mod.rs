@@ -6,6 +6,7 @@
 
 mod include;
 mod long_texts;
+mod omissions;
 mod page;
 mod scan;
 mod totals;
@@ -37,6 +38,7 @@ use crate::state::agenda::MigrationMark;
 use crate::state::derived::maintained::Generation;
 use crate::state::derived::wanted::Prepared;
 use crate::state::derived::{Progress, View};
+use omissions::Omissions;
 use scan::Scan;
 
 pub use scan::Plan;
@@ -116,7 +118,8 @@ impl Query {
     }
 
     /// Returns the totals of the shards for which this node may answer, from at most `rows_max` rows.
-    pub fn totals(self, aggregates: Aggregates, rows_max: u64) -> BoxFuture<'static, Result<Totals, Error>> {
+    pub fn totals(mut self, aggregates: Aggregates, rows_max: u64) -> BoxFuture<'static, Result<Totals, Error>> {
+        self.plan.totalled = [&aggregates.sum[..], &aggregates.min[..], &aggregates.max[..]].concat();
         Box::pin(totals::read(self, aggregates, rows_max))
     }
 
@@ -255,7 +258,8 @@ impl Covered {
     ) -> Result<Option<T>, Error> {
         let shard = source.reader.shard.id;
         let scan = check_user(plan, &source.reader, view, until).and_then(|()| source.usable_scan(plan, view));
-        let found = scan.and_then(|scan| Ok((read(view, scan)?, plan.count_unreadable(view, scan)?)));
+        let states = States::new(&source.reader, view, until);
+        let found = scan.and_then(|scan| Ok((read(view, scan)?, Omissions::find(plan, scan, view, states)?)));
         // A replica that is still building leaves the shard to its owner.
         let is_left_to_owner = matches!(
             (&found, source.warrant),
@@ -267,11 +271,11 @@ impl Covered {
             self.coverage.not_owned.push(source.part);
             return Ok(None);
         }
-        let ((found, unreadable), head) = (found?, view.head());
+        let ((found, omissions), head) = (found?, view.head());
         let index = head.applied.map_or(0, |applied| applied.index);
         self.coverage.seen.push((shard, ReadPosition { incarnation: head.incarnation, index }));
-        self.coverage.unreadable += unreadable.count;
-        if let Some(id) = unreadable.first_id {
+        self.coverage.unreadable += omissions.count;
+        if let Some(id) = omissions.first_id {
             warn_of_unreadable(&source.reader.shard, plan, &id);
         }
         self.freshness = self.freshness.max(source.freshness);
@@ -307,7 +311,7 @@ fn check_reader(user: &EndUser, kind: &str, reader: &Reader, view: &View, until:
     if may_read { Ok(()) } else { Err(hidden.map_or(Error::NoReader, Error::HiddenField)) }
 }
 
-/// Tells operators of an entity that an answer lacks. The caller gets only a count, and may be an end user.
+/// Tells operators of an entity that an answer may lack. The caller does not learn its id, and may be an end user.
 fn warn_of_unreadable(shard: &Shard, plan: &Plan, id: &str) {
     let minute = shard.seams.clock.wall_micros() / 60_000_000;
     if shard.definitions().activity.unreadable_warned_minute.swap(minute, Ordering::Relaxed) != minute {
@@ -315,7 +319,7 @@ fn warn_of_unreadable(shard: &Shard, plan: &Plan, id: &str) {
             kind = plan.kind,
             id,
             index = %plan.index,
-            "queries leave out this entity, or may miss it, because its state cannot be read, an indexed value lacks the type \
+            "an index cannot hold this entity, so queries that it might match fail; its state cannot be read, an indexed value lacks the type \
              of its field, or the indexed array is too large; such an array may have {ELEMENTS_MAX} distinct elements"
         );
     }

@@ -5,13 +5,13 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use berth_node_entity::Registry;
-use berth_node_entity::indexes::Declared;
+use berth_node_entity::indexes::{Declared, Indexes};
 use berth_node_storage::store::{self, Direction, RowError, Table};
 use berth_shared::entity_permits::root_of;
 use berth_shared::key::{self, EntityKey};
-use berth_shared::protocol::query::row::{ABOVE, Parts, Row, UNREADABLE};
+use berth_shared::protocol::query::row::{Parts, Row};
 use berth_shared::protocol::query::{
-    self, Condition, Definition, Filter, Includes, Operator, PARENT, STORED_FIELDS_MAX, Selection, TENANT, Value,
+    self, Condition, Definition, Filter, Includes, Operator, STORED_FIELDS_MAX, Selection, Value,
 };
 
 use super::long_texts::{LongTexts, ROWS_PER_STATE};
@@ -20,9 +20,6 @@ use crate::reads::end_user::EndUser;
 use crate::reads::in_view::{Existing, States};
 use crate::state::derived::wanted::FamilyRows;
 use crate::state::derived::{HeldView, IndexRange, View};
-
-/// Limit on the unreadable entities that are counted in one shard.
-const UNREADABLE_MAX: usize = 1000;
 
 /// A selection, checked and prepared for this node.
 #[derive(Debug)]
@@ -38,6 +35,8 @@ pub struct Plan {
     lists: Vec<String>,
     /// Set if the kind's rules apply. The user gets only the shown fields of states.
     pub user: Option<EndUser>,
+    /// True if that user, or one of the viewers, may read only some entities of the kind.
+    pub has_member: bool,
     /// Set if other users are to get the same answer.
     pub viewers: Option<Arc<Viewers>>,
     /// Set if the query has a single shard, and reads it in this view.
@@ -47,9 +46,12 @@ pub struct Plan {
     pub(super) migrated_to: Option<u32>,
     /// Set if all selected entities are in one family, so that the query need not wait for the others.
     pub(super) family: Option<FamilyRows>,
-    prefix: String,
-    /// The conditions that an id alone decides.
-    id_conditions: Vec<Condition>,
+    pub(super) prefix: String,
+    pub(super) conditions: Vec<Condition>,
+    /// The fields whose values are added up or compared by totals.
+    pub(super) totalled: Vec<String>,
+    /// All indexes of the kind.
+    pub(super) indexes: Arc<Indexes>,
 }
 
 /// A selection, prepared for one stored index.
@@ -67,14 +69,6 @@ pub(super) struct Scan {
     ancestor: Option<EntityKey>,
     /// Set if a condition searches for words.
     long_texts: Option<LongTexts>,
-}
-
-/// The entities that an index lacks in one shard, because their states cannot be read or their arrays are too large.
-#[derive(Debug, Default)]
-pub(super) struct Unreadable {
-    /// Never 0 if the selection might include one.
-    pub(super) count: u64,
-    pub(super) first_id: Option<String>,
 }
 
 /// What a scan has found in a row.
@@ -95,15 +89,14 @@ impl Plan {
             return Err(Error::Invalid(format!("a row has at most {STORED_FIELDS_MAX} fields")));
         }
         Filter::new(index, conditions).map_err(Error::Invalid)?;
-        let declared = registry.indexes(kind).into_iter().flat_map(|indexes| indexes.iter());
-        let covering: Vec<_> = declared.filter(|declared| declared.layout.stored().covers(index)).collect();
+        let indexes = registry.indexes(kind).ok_or_else(|| Error::NoIndex(index.to_string()))?;
+        let covering: Vec<_> = indexes.iter().filter(|declared| declared.layout.stored().covers(index)).collect();
         let array = covering.first().and_then(|declared| declared.array_field());
         let array = index.on.iter().map(String::as_str).find(|field| Some(query::declared_field(field)) == array);
         let scans = covering.iter().map(|declared| Scan::new(declared, selection)).collect::<Result<Vec<_>, _>>()?;
         if scans.is_empty() {
             return Err(Error::NoIndex(index.to_string()));
         }
-        let id_conditions = conditions.iter().filter(|it| it.field == TENANT || it.field == PARENT).cloned().collect();
         let lists = covering.iter().take(1).flat_map(|declared| declared.list_fields());
         let lists = lists.filter(|list| index.fields().any(|field| query::declared_field(field) == *list));
         let lists: Vec<_> = lists.map(str::to_owned).collect();
@@ -118,12 +111,15 @@ impl Plan {
             open_array: array.filter(|field| !is_fixed(field)).map(str::to_owned),
             lists,
             user: None,
+            has_member: false,
             viewers: None,
             view: None,
             includes: None,
             migrated_to: script.filter(|kind| !kind.is_removed).map(|kind| kind.state_version),
             prefix: prefix.clone(),
-            id_conditions,
+            conditions: conditions.clone(),
+            totalled: Vec::new(),
+            indexes: indexes.clone(),
         })
     }
 
@@ -156,36 +152,6 @@ impl Plan {
             Some(field) => Err(Error::OpenArray(field.clone())),
             None => Ok(()),
         }
-    }
-
-    /// Counts the unreadable entities that the selection might include. A tenant learns nothing of the others'. Blocks.
-    pub(super) fn count_unreadable(&self, view: &View, scan: &Scan) -> Result<Unreadable, store::Error> {
-        let starts = self.id_conditions.iter().filter_map(query::id_prefix).chain([self.prefix.clone()]);
-        let start = starts.max_by_key(String::len).unwrap_or_default();
-        let holds = |field: &str, part: Option<&str>| {
-            let conditions: Vec<_> = self.id_conditions.iter().filter(|it| it.field == field).cloned().collect();
-            Condition::all_hold(&conditions, &part.map_or_else(Value::null, Value::text))
-        };
-        let from = [&[UNREADABLE], start.as_bytes()].concat();
-        let (mut visited, mut found) = (0, Unreadable::default());
-        let to = [&from[..], &[ABOVE]].concat();
-        for range in view.index_ranges(scan.hash) {
-            view.scan_index(range, &from, Some(&to), Direction::Ascending, &mut |key, _| {
-                let id = String::from_utf8_lossy(&key[1..]);
-                let is_selected = id.starts_with(&self.prefix)
-                    && holds(TENANT, query::tenant(&id))
-                    && holds(PARENT, query::parent(&id));
-                if is_selected && view.store().holds(self.kind.as_bytes(), &key[1..]) {
-                    found.count += 1;
-                    found.first_id.get_or_insert_with(|| id.into_owned());
-                }
-                visited += 1;
-                if visited < UNREADABLE_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-            })?;
-        }
-        // The rows that were not visited may have one.
-        found.count = found.count.max(u64::from(visited >= UNREADABLE_MAX));
-        Ok(found)
     }
 }
 

@@ -47,6 +47,7 @@ pub(super) fn add(paths: Paths) -> Paths {
             "Another `next` of the same query, at which the page ends. A page that reaches it has it as its `next`.",
             cursor(),
         ))
+        .parameter_ref(parameter::partial())
         .parameter_ref(parameter::berth_session())
         .parameter_ref(parameter::prefer_wait())
         .response("200", live(page));

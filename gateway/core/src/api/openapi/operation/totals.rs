@@ -34,6 +34,7 @@ pub(super) fn add(paths: Paths) -> Paths {
     });
     let operation = operation
         .parameter_ref(parameter::consistency())
+        .parameter_ref(parameter::partial())
         .parameter_ref(parameter::berth_session())
         .parameter_ref(parameter::prefer_wait())
         .response("200", totals);

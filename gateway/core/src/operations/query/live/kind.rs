@@ -189,7 +189,7 @@ impl QueriesOfKind {
         for index in indexes {
             for key in &index.keys {
                 let numbers = self.having(index, key);
-                // Every answer counts the unreadable entities.
+                // An entity that the index cannot hold may concern any query.
                 concerns_all |= numbers.is_none();
                 numbers.iter().flatten().filter_map(|it| self.due.get(it)).for_each(|due| due.raise(Urgency::High));
             }

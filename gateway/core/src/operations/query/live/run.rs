@@ -53,7 +53,11 @@ impl<N: Nodes, R: Shareable> Run<'_, N, R> {
                     return Ok((answer, admitted.map(|(_, (seat, _))| *seat).chain([*seat]).collect()));
                 }
                 // The next member would get the same.
-                Err(problem) if problem.code() == ProblemCode::Shared(Code::TooBroad) => break,
+                Err(problem)
+                    if matches!(problem.code(), ProblemCode::Shared(Code::TooBroad) | ProblemCode::Incomplete) =>
+                {
+                    break;
+                }
                 Err(problem) if is_temporary(&problem) => return Err(problem),
                 Err(_) => {}
             }
