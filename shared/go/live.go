@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -27,12 +28,12 @@ var stopped = &failure{}
 // waits through outages.
 func Watch[S any](ctx context.Context, client *Client, keys ...Key) iter.Seq2[Update[S], error] {
 	return sequence(func(yield func(Update[S]) bool) error {
-		// With these, a new stream leaves out the entities that have not changed.
-		versions := map[Key]*uint64{}
+		// A new stream begins with all states. Those that have not changed are left out.
+		last := map[Key][sha256.Size]byte{}
 		next := func() *call {
 			named := make([]map[string]any, len(keys))
 			for i, key := range keys {
-				named[i] = map[string]any{"kind": key.Kind, "id": key.ID, "version": versions[key]}
+				named[i] = map[string]any{"kind": key.Kind, "id": key.ID}
 			}
 			call := newCall(http.MethodPost, "/v1/watch")
 			call.setBody(map[string]any{"entities": named})
@@ -54,7 +55,11 @@ func Watch[S any](ctx context.Context, client *Client, keys ...Key) iter.Seq2[Up
 				// Another gateway may reach the nodes.
 				return &failure{cause: fmt.Errorf("the gateway cannot read %s/%s for now", message.Kind, message.ID), retry: true, isUnknown: true}
 			}
-			versions[Key{message.Kind, message.ID}] = &message.Version
+			key, digest := Key{message.Kind, message.ID}, sha256.Sum256(data)
+			if last[key] == digest {
+				return nil
+			}
+			last[key] = digest
 			update, err := updateOf[S](message.item)
 			return deliver(update, err, yield)
 		})

@@ -132,14 +132,14 @@ async fn a_deleted_child_is_absent_until_its_tombstone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_known_version_is_not_sent_again_unless_a_recovery_changes_it() {
+async fn a_version_does_not_stand_for_a_state() {
     let seams = Seams::simulated(1);
     let (entities, _node, _gateway) = start(&seams, Config::default()).await;
     raise(&entities, 0..3, 5);
     let known = [(0, 4), (1, 5), (2, 6)]
         .map(|(id, version)| json!({ "kind": "counter", "id": id.to_string(), "version": version }));
     let mut watcher = Watcher::open(&seams, &json!({ "entities": known }).to_string()).await;
-    assert_eq!(watcher.versions(SECOND).await, [("0".to_owned(), 5), ("2".to_owned(), 5)].into());
+    assert_eq!(watcher.versions(SECOND).await, [0, 1, 2].map(|id| (id.to_string(), 5)).into());
     entities.set("0", 3, Some("{}"));
     entities.set("1", 5, Some("\"other\""));
     assert_eq!(watcher.versions(25 * SECOND).await, [("0".to_owned(), 3), ("1".to_owned(), 5)].into());

@@ -45,8 +45,12 @@ impl Service {
         }
         let referred =
             registry.indexes(kind).into_iter().flat_map(|indexes| indexes.references()).map(|(_, kind)| kind);
-        for access in referred.chain([kind]).filter_map(|kind| registry.get(kind)?.access()) {
-            (access.query_schema(), format!("{:?}", (access.readers(), access.additions()))).hash(&mut hasher);
+        for kind in referred.chain([kind]).filter_map(|kind| registry.get(kind)) {
+            // A new default changes states without an event.
+            kind.state_schema().hash(&mut hasher);
+            if let Some(access) = kind.access() {
+                (access.query_schema(), format!("{:?}", (access.readers(), access.additions()))).hash(&mut hasher);
+            }
         }
         hasher.finish()
     }

@@ -59,4 +59,5 @@ mod threads;
 mod trials;
 mod unique_values;
 mod warnings;
+mod watched_defaults;
 mod wire;

@@ -84,20 +84,23 @@ def feed(session: Session, options: FeedOptions) -> Emitter[FeedPage]:
 def watch(session: Session, entities: Iterable[tuple[str, str | UUID]]) -> Emitter[Update[Any]]:
     entities = list(entities)
     _options.require("entities", entities, Sequence[tuple[str, str | UUID]])
-    # What a new stream needs in order to leave out the entities that have not changed.
-    versions: dict[tuple[str, str], dict[str, int]] = {(kind, _options.text_of(id)): {} for kind, id in entities}
+    # A new stream begins with all states. Those that have not changed are left out.
+    last: dict[tuple[str, str], int | None] = dict.fromkeys((kind, _options.text_of(id)) for kind, id in entities)
 
     def call() -> Call:
-        named = [{"kind": kind, "id": id, **version} for (kind, id), version in versions.items()]
-        return Call("POST", "/v1/watch", body=to_json({"entities": named}))
+        return Call("POST", "/v1/watch", body=to_json({"entities": [{"kind": kind, "id": id} for kind, id in last]}))
 
-    def receive(message: Any) -> Update[Any] | Failure:
+    def receive(message: Any) -> Update[Any] | Failure | None:
         if "problem" in message:
             return _failure(message["problem"])
         if message.get("stale"):
             # Another gateway may reach the nodes.
             return Failure(f"the gateway cannot read {message['kind']}/{message['id']} for now", is_unknown=True)
-        versions[message["kind"], message["id"]] = {"version": message["version"]}
+        key = message["kind"], message["id"]
+        digest = hash(repr(message))
+        if last.get(key) == digest:
+            return None
+        last[key] = digest
         return Update(**members(message))
 
     return _listen(session, call, receive)

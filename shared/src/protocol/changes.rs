@@ -39,7 +39,7 @@ pub struct Answer {
     /// True if `indexes` may lack changes between the positions of the request and these.
     pub has_gap: bool,
     pub indexes: Vec<Touched>,
-    /// A hash of the kind's indexes and rules for reading. If it changes, any query may get another answer.
+    /// A hash of the kind's indexes, schema and rules for reading. If it changes, any query may get another answer.
     pub declarations: u64,
     /// Owners of the shards that have the parts which this node does not own, as far as it knows them.
     pub owners: Vec<ShardOwner>,

@@ -122,7 +122,7 @@ export class Channel {
       const entries = [...this.#entries];
       const named = new Map(entries.map((entry) => [entry.subject.call ? entry.name : keyOf(entry.subject), entry]));
       const running = entries.filter(({ subject, newest }) => this.#previous && subject.call && newest !== undefined);
-      const unheard = new Set(entries.filter(({ version }) => version === undefined));
+      const unheard = new Set(entries);
       asked = { source: newSource(), entries: named, stale: new Set(), unheard, awaited: new Set(running) };
       if (stream === this.#stream) this.#isOutdated = false;
       return this.#request(entries);
@@ -155,9 +155,9 @@ export class Channel {
    */
   #request(entries) {
     const [entities, queries] = /** @type {object[][]} */ ([[], []]);
-    for (const { subject, name, version } of entries) {
+    for (const { subject, name } of entries) {
       if (subject.call) queries.push({ name, path: pathOf(subject.call, this.#transport.session.isWhole) });
-      else entities.push({ ...subject, version });
+      else entities.push(subject);
     }
     return { method: "POST", path: ["watch"], body: JSON.stringify(queries.length > 0 ? { entities, queries } : { entities }) };
   }

@@ -56,8 +56,6 @@ export class Entry {
   observers = new Set();
   #owner;
   #status = new Status(() => defer(WATCHERS, this.#tellAll));
-  /** True from a state or a result until the next interruption. */
-  #isCurrent = false;
   /** The newest source that has sent data. Older ones are not heard any more. */
   #source = 0;
   /** When `newest` was shown. A source that began earlier may still send older states, unless it has brought `newest` itself. */
@@ -78,11 +76,6 @@ export class Entry {
     this.subject = subject;
     this.name = name;
     this.#owner = owner;
-  }
-
-  /** The version that the gateway need not send again. After an outage or an own write, a recovery may have reused it. */
-  get version() {
-    return this.#isCurrent && this.#timer === undefined ? this.newest?.version : undefined;
   }
 
   /**
@@ -132,7 +125,7 @@ export class Entry {
       [this.#source, this.#floor, this.#shownAt, this.#isOwn] = [source, version ?? 0, newSource(), false];
       this.#clearTimer();
     }
-    [this.#isCurrent, this.hasWorked, this.isFramed, this.askedAt] = [true, true, isFramed, source];
+    [this.hasWorked, this.isFramed, this.askedAt] = [true, isFramed, source];
     this.#status.set(true);
     return undefined;
   }
@@ -142,7 +135,7 @@ export class Entry {
    * @param {boolean} isRoutine
    */
   interrupt(cause, isRoutine) {
-    this.#isCurrent = this.isFramed = false;
+    this.isFramed = false;
     if (this.watchers.size > 0) this.#status.interrupt(cause, isRoutine);
   }
 
@@ -150,7 +143,7 @@ export class Entry {
   clear() {
     this.#clearTimer();
     this.#status.stop();
-    [this.newest, this.#isCurrent, this.#floor, this.#source] = [undefined, false, 0, newSource()];
+    [this.newest, this.#floor, this.#source] = [undefined, 0, newSource()];
   }
 
   /**
@@ -185,7 +178,7 @@ export class Entry {
   #restartAfter(ms) {
     clearTimeout(this.#timer);
     this.#timer = setTimeout(() => {
-      [this.#timer, this.#isCurrent] = [undefined, false];
+      this.#timer = undefined;
       this.#owner.restart(this);
     }, ms);
   }

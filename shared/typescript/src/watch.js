@@ -237,11 +237,11 @@ export class Watches {
    * @param {Socket} socket
    */
   #subscribe(entry, socket) {
-    const [{ subject, version }, { session }, source] = [entry, this.#transport, newSource()];
+    const [{ subject }, { session }, source] = [entry, this.#transport, newSource()];
     const { token } = session.carry();
     const members = subject.call
       ? { watch: { path: pathOf(subject.call, session.isWhole) }, headers: token && { "berth-session": token } }
-      : { watch: { ...subject, version: socket.hasFrames ? undefined : version } };
+      : { watch: subject };
     const subscription = socket.subscribe(members, ({ update, isFramed }) => {
       if (update === undefined) return;
       this.#transport.hasStreamed = true;

@@ -181,7 +181,7 @@ test("a watch starts again as the next user", async (context) => {
     streams[1].send({ id: "a", version: 1, state: "of Bob" });
     await soon("Bob's state", () => heard.includes("of Bob"));
     assert.deepEqual([...new Set(heard.slice(1))], [CHANGED.name, "of Bob"]);
-    assert.deepEqual([tokens(), streams[0].signal.aborted, streams[1].entities[0].version], [[ANN, BOB], true, undefined]);
+    assert.deepEqual([tokens(), streams[0].signal.aborted], [[ANN, BOB], true]);
   }
 });
 

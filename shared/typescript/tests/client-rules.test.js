@@ -115,7 +115,7 @@ test("an event stream may be cut anywhere", () => {
   }
 });
 
-test("watches share streams, keep their versions until an outage, and end alone", ofHttp, async () => {
+test("watches share streams, and end alone", ofHttp, async () => {
   const streams = [];
   const { berth } = scripted([streaming(streams)]);
   const heard = [];
@@ -128,10 +128,9 @@ test("watches share streams, keep their versions until an outage, and end alone"
   await until("the state", () => heard.length === 1);
   watch("258");
   await until("a new stream", () => streams.length === 3);
-  assert.deepEqual(streams[2].entities.map(({ version }) => version), [4, undefined, undefined]);
+  assert.deepEqual(streams[2].entities[0], { kind: "seat", id: "256" });
   streams[2].end();
   await until("a stream after the outage", () => streams.length === 4);
-  assert.ok(streams[3].entities.every(({ version }) => version === undefined));
   streams[3].send({ id: "256", version: 4, state: null });
   const stop = watch("256");
   await until("the known state for a second watcher", () => heard.length === 2);

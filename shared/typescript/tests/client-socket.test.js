@@ -202,10 +202,10 @@ test("optimistic updates are added to the newest state, until an answer is lost"
 test("a gateway that leaves causes no outage, and one that is cut off does", async (context) => {
   const { heard, say, accept, sockets, update } = await opened(context);
   await say({ leave: true });
-  const [, { id, watch }] = await accept(2);
+  const [, { id }] = await accept(2);
   await say({ ...update(2, 20), id });
   await turn(sockets[1].close(1006));
-  assert.deepEqual([heard, watch.version], [[10, 20, "UnavailableError"], undefined]);
+  assert.deepEqual(heard, [10, 20, "UnavailableError"]);
 });
 
 test("a token is renewed in place, and another user gets another socket", async (context) => {
@@ -280,7 +280,7 @@ test("a refused upgrade leaves watches on HTTP, until a socket opens", async (co
   await turn(streams[0].send({ id: "a", version: 2, state: 20 }));
   const [, { id, watch }] = await accept(3);
   await say({ ...update(3, 30), id });
-  assert.deepEqual([heard, watch.version, streams[0].signal.aborted], [[10, "UnavailableError", 20, 30], 2, true]);
+  assert.deepEqual([heard, watch, streams[0].signal.aborted], [[10, "UnavailableError", 20, 30], { kind: "seat", id: "a" }, true]);
 });
 
 test("reads and single commands open no socket, nor does a client with its own headers", async (context) => {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use berth_shared::auth::{About, Principal};
 use berth_shared::protocol::sequence::Sequence;
-use berth_shared::protocol::tags::History;
+use berth_shared::protocol::tags::{Digest, History};
 use berth_shared::seam::{BootInstant, Spawner};
 use berth_shared::telemetry::Traceparent;
 use futures_util::future::{BoxFuture, pending};
@@ -21,6 +21,8 @@ use crate::operations::{DEADLINE_DEFAULT, DEADLINE_SECONDS_MAX, sequence};
 const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 const UPCAST: HeaderName = HeaderName::from_static("berth-upcast");
 const FORCE: HeaderName = HeaderName::from_static("berth-force");
+/// The metadata with the digest of a state. `Get` returns it, and takes it back beside `known_versions`.
+pub(super) const DIGEST: &str = "berth-digest";
 const PARTIAL: HeaderName = HeaderName::from_static("berth-partial");
 /// Maximum number of digits in a time-out.
 const TIMEOUT_DIGITS_MAX: usize = 8;
@@ -51,6 +53,8 @@ pub(super) struct Call {
     pub(super) may_be_partial: bool,
     /// Likewise, the metadata `berth-history`, in which all versions of the request count.
     pub(super) history: Option<History>,
+    /// Likewise, the metadata `berth-digest`. One that is malformed matches no state.
+    pub(super) digest: Option<Digest>,
 }
 
 impl Call {
@@ -85,6 +89,7 @@ impl Call {
             is_forced: parse_force(headers.get(FORCE).map(|value| value.to_str().unwrap_or_default()))?,
             may_be_partial: parse_partial(headers.get(PARTIAL).map(|value| value.to_str().unwrap_or_default()))?,
             history: history.transpose()?,
+            digest: headers.get(DIGEST).and_then(|value| Digest::parse(value.to_str().ok()?)),
             credential: None,
         })
     }

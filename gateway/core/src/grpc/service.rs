@@ -7,7 +7,7 @@ use berth_shared::auth::{Role, Target};
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{Consistency, Moment, Precondition};
-use berth_shared::protocol::tags::{Conditions, History, Tag, Tags};
+use berth_shared::protocol::tags::{Conditions, Digest, History, Tag, Tags};
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
@@ -15,7 +15,7 @@ use http::{HeaderMap, HeaderValue};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-use super::call::Call;
+use super::call::{Call, DIGEST};
 use super::histories;
 use super::protobuf::entities_server::Entities;
 use super::protobuf::get_request;
@@ -206,14 +206,21 @@ impl<N: Nodes> Service<N> {
             moment: moment(asked.moment, self.operations.seams.clock.wall_micros())?,
             consistency: consistency(asked.consistency)?,
             if_match: None,
-            if_none_match: (!asked.known_versions.is_empty())
-                .then(|| Known::Versions(tags_in(asked.known_versions, call))),
+            if_none_match: call.digest.map(|digest| {
+                let known = |version| (Tag { version, history: call.history }, digest);
+                Known::States(asked.known_versions.into_iter().map(known).collect())
+            }),
             session: &session(&asked.session)?,
             time: self.left(call),
             traceparent: &call.passed_on,
         };
         let state = self.operations.reads.read(request).await?;
-        Ok(in_history(get_response(&key, &state), state.history))
+
+        let mut response = in_history(get_response(&key, &state), state.history);
+        if let Some(digest) = state.json.as_deref().and_then(|json| Digest::of(json).to_string().parse().ok()) {
+            response.metadata_mut().insert(DIGEST, digest);
+        }
+        Ok(response)
     }
 }
 

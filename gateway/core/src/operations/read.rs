@@ -20,7 +20,6 @@ use super::session::Session;
 use super::staleness::{self, Lag};
 use super::tags::{self, Counted, Known};
 use super::{refused, succession};
-use crate::forward::catalog::{Asked, Subject};
 use crate::forward::{Acting, Forward, Page, Reply};
 use crate::nodes::Nodes;
 
@@ -159,10 +158,6 @@ impl<N: Nodes> Reads<N> {
                 return Err(mismatch(moment, version, found.and_then(Survival::explanation)).with_lag(lag));
             }
         }
-        let if_none_match = match if_none_match {
-            Some(Known::Versions(_)) if acting.is_checked() && self.may_differ_by_reader(key, left() / 2).await => None,
-            known => known,
-        };
         let is_known = match if_none_match.map(|known| known.versions_with(state)) {
             // If in doubt, sending the state is always right.
             Some(known) => matches!(
@@ -174,16 +169,6 @@ impl<N: Nodes> Reads<N> {
 
         let (history, session) = (tags::history_at(nodes, seen), session.after(nodes.cluster(), reply.shard, seen));
         Ok(State { version, history, json: Some(reply.part(state)), is_known, session, lag })
-    }
-
-    /// True unless the kind is known to show the same fields to all its users. Otherwise a version does not tell what a user has.
-    async fn may_differ_by_reader(&self, key: &EntityKey, time: Duration) -> bool {
-        let kind = Subject { name: key.kind(), is_for_users: true };
-        let catalog = match self.forward.cached_catalog(kind) {
-            Some(catalog) => Some(catalog),
-            None => Box::pin(self.forward.fetch_catalog(kind, Asked::Owners, self.forward.now() + time)).await.ok(),
-        };
-        catalog.is_none_or(|catalog| catalog.differs_by_reader())
     }
 
     /// Reads a page of the history. The read must be admitted or, if it waits, hold a permit for long polls.

@@ -32,10 +32,9 @@ pub(crate) enum Counted {
 pub(crate) enum Known {
     /// `If-None-Match: *`
     Any,
-    /// The tags of `If-None-Match` that have a digest. The others identify no state, because a state can change within a version.
+    /// The tags of `If-None-Match`, or the `known_versions` of gRPC, that have a digest. The others identify no state, because a
+    /// state can change within a version.
     States(Vec<(Tag, Digest)>),
-    /// The `known_versions` of gRPC, which ask only whether the entity has had an event.
-    Versions(Tags),
 }
 
 impl Known {
@@ -47,7 +46,6 @@ impl Known {
                 let present = Digest::of(state);
                 Tags::Listed(states.into_iter().filter(|(_, digest)| *digest == present).map(|(tag, _)| tag).collect())
             }
-            Self::Versions(versions) => versions,
         }
     }
 }

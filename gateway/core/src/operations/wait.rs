@@ -25,7 +25,7 @@ use super::query::Until;
 use super::read::Reads;
 use super::session::Session;
 use super::streams::StreamPermit;
-use super::watch::{Snapshot, WatchTarget, Watches};
+use super::watch::{Snapshot, Watches};
 use super::{State, StateRequest};
 use crate::forward::catalog::{Asked, Catalog, Subject};
 use crate::forward::{Acting, Forward};
@@ -201,8 +201,7 @@ impl<N: Nodes> StateWaits<N> {
             .then(|| self.tracing.request("wait until", Role::Internal, None, &*self.forward.seams.random));
 
         let following = async {
-            let target = WatchTarget { key: wait.key.clone(), version: None };
-            let mut changes = self.watches.watch_fields(vec![target], wait.principal, &wait.restricted)?;
+            let mut changes = self.watches.watch_fields(vec![wait.key.clone()], wait.principal, &wait.restricted)?;
             while let Some((_, snapshot)) = changes.next().await {
                 match snapshot {
                     Snapshot::State(tag, state) => {

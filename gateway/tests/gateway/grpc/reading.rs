@@ -41,8 +41,18 @@ async fn a_state_is_read_as_rest_reads_it() {
         assert!(Token::decode(&answer.session).is_ok());
         assert_eq!(asked.lock().pop(), Some(expected));
     }
-    let known = client.get(GetRequest { known_versions: vec![2, 3], ..alice() }).await.unwrap().into_inner();
-    assert_eq!((known.version, known.state), (3, None));
+
+    // A release can change a state within its version.
+    let known = || tonic::Request::new(GetRequest { known_versions: vec![2, 3], ..alice() });
+    let plain = client.get(known()).await.unwrap();
+    assert!(plain.get_ref().state.is_some());
+    let digest = plain.metadata().get("berth-digest").unwrap().clone();
+    for (digest, has_state) in [(digest, false), ("0123456789abcdef".parse().unwrap(), true)] {
+        let mut request = known();
+        request.metadata_mut().insert("berth-digest", digest);
+        let answer = client.get(request).await.unwrap().into_inner();
+        assert_eq!((answer.version, answer.state.is_some()), (3, has_state));
+    }
 }
 
 /// The token of a client that has seen part of the shard of alice.

@@ -31,8 +31,7 @@ async fn watches_follow_the_membership() {
         alice.run("room/a/say", json!({ "text": topic })).await;
         let room = json!({ "kind": "room", "id": "a" });
         let (mut member, mut trusted) = (bob.watch(room.clone()).await, server.watch(room).await);
-        // Eve guesses the version, which would spare a reader the first message.
-        let mut stranger = eve.watch(json!({ "kind": "room", "id": "a", "version": 3 })).await;
+        let mut stranger = eve.watch(json!({ "kind": "room", "id": "a" })).await;
         assert_eq!(member.messages(&cluster).await[0]["state"], bob.get("room/a").await["state"]);
         assert_eq!(trusted.messages(&cluster).await[0]["state"]["doorCode"], "");
         assert_eq!(stranger.messages(&cluster).await, [json!({ "kind": "room", "id": "a", "version": 0 })]);
@@ -76,7 +75,7 @@ async fn many_members_share_one_poll() {
     alice.run("room/a/invite", json!({ "users": users })).await;
     let mut watches = Vec::new();
     for name in &names {
-        watches.push(Caller(&cluster, name).watch(json!({ "kind": "room", "id": "a", "version": 2 })).await);
+        watches.push(Caller(&cluster, name).watch(json!({ "kind": "room", "id": "a" })).await);
     }
     cluster.pass(2).await;
     let before = reads(&cluster).await;

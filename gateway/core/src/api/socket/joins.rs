@@ -127,8 +127,8 @@ fn begin<N: Nodes>(
     let (operations, principal) = (&api.operations, &caller.principal);
     // A join cannot wait for a turn, so it is refused whenever a watch would be.
     operations.entrance.check_processor("GET", PATH)?;
-    let named = WatchedEntity { kind: join.kind.clone(), id: join.id.clone(), version: None };
-    let key = api.admit_to_watch(&named, &caller.parts(HeaderMap::new()), principal)?.key;
+    let named = WatchedEntity { kind: join.kind.clone(), id: join.id.clone(), _version: None };
+    let key = api.admit_to_watch(&named, &caller.parts(HeaderMap::new()), principal)?;
     let hold = operations.limits.hold_watched(principal, std::slice::from_ref(&key))?;
     let (joined, told) = operations.presences.join(&key, &join.key, principal)?;
     let trace_id = operations.seams.random.next_u128();

@@ -234,7 +234,7 @@ impl WatchMembers {
     fn checked(self) -> Result<Watch, Problem> {
         match self {
             Self { kind: Some(kind), id: Some(id), version, path: None } => {
-                Ok(Watch::Entity(WatchedEntity { kind, id, version }))
+                Ok(Watch::Entity(WatchedEntity { kind, id, _version: version }))
             }
             Self { kind: None, id: None, version: None, path: Some(path) } => Ok(Watch::Query(path)),
             _ => Err(Problem::invalid("a watch needs either kind and id, or path")),

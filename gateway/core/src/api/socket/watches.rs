@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::auth::Principal;
+use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -22,7 +23,7 @@ use crate::nodes::Nodes;
 use crate::operations::header::BERTH_SESSION;
 use crate::operations::problem::Problem;
 use crate::operations::query::{Framed, Refresh, Report};
-use crate::operations::watch::{Snapshot, WatchTarget};
+use crate::operations::watch::Snapshot;
 use crate::operations::{DEADLINE_DEFAULT, Operations};
 
 /// Limits on the watches of one socket, and on their names and headers, which are kept while they run.
@@ -134,13 +135,10 @@ impl Watched {
             name: id.to_string(),
             path: path.clone(),
         });
-        let admitted = match &mut self.watch {
+        let admitted = match &self.watch {
             Watch::Query(path) => api.admit_query(&query(path), &parts, principal),
             Watch::Entity(entity) => {
-                let target = api.admit_to_watch(entity, &parts, principal);
-                // Whenever it begins again, the client may have another version.
-                entity.version = None;
-                target.map(|target| (Framed::Entity(target), Duration::ZERO))
+                api.admit_to_watch(entity, &parts, principal).map(|key| (Framed::Entity(key), Duration::ZERO))
             }
         };
         let refused = |problem| stream::iter([refusal(id, &self.watch, problem, trace_id)]).boxed();
@@ -156,8 +154,8 @@ impl Watched {
             }
         }
         let (subject, mut updates) = match (framed, &self.watch) {
-            (Framed::Entity(target), _) => {
-                (Subject::Entity(target.key.clone()), states(operations.clone(), target, principal.clone(), trace_id))
+            (Framed::Entity(key), _) => {
+                (Subject::Entity(key.clone()), states(operations.clone(), key, principal.clone(), trace_id))
             }
             (_, Watch::Entity(_)) => return,
             (_, Watch::Query(path)) => {
@@ -192,14 +190,9 @@ fn size(watch: &Watch, headers: &HeaderMap) -> usize {
 }
 
 /// The states of an entity. While a limit is reached, the entity is stale, and waits for room.
-fn states<N: Nodes>(
-    operations: Arc<Operations<N>>,
-    target: WatchTarget,
-    principal: Principal,
-    trace_id: u128,
-) -> Updates {
-    let attempts = stream::unfold(Some((operations, target, principal, false)), move |state| async move {
-        let (operations, target, principal, is_stale) = state?;
+fn states<N: Nodes>(operations: Arc<Operations<N>>, key: EntityKey, principal: Principal, trace_id: u128) -> Updates {
+    let attempts = stream::unfold(Some((operations, key, principal, false)), move |state| async move {
+        let (operations, key, principal, is_stale) = state?;
         if is_stale {
             operations.seams.spawner.sleep(RETRY_PAUSE).await;
         }
@@ -212,9 +205,8 @@ fn states<N: Nodes>(
             false => Ok(None),
         };
 
-        let key = &target.key;
-        let hold = operations.limits.hold_watched(&principal, std::slice::from_ref(key));
-        let watch = || operations.watches.watch(vec![target.clone()], &principal);
+        let hold = operations.limits.hold_watched(&principal, std::slice::from_ref(&key));
+        let watch = || operations.watches.watch(vec![key.clone()], &principal);
         match hold.and_then(|hold| Ok((turn?, hold, watch()?))) {
             Ok((mut turn, hold, changes)) => {
                 let messages = changes.map(move |(key, snapshot)| {
@@ -228,9 +220,7 @@ fn states<N: Nodes>(
             }
             Err(cause) => {
                 let told = (!is_stale).then(|| (false, watch::postponed(key.kind(), key.id(), cause, trace_id)));
-                // Without a version, the first state is sent even if the client has it, and ends the staleness.
-                let target = WatchTarget { version: None, ..target };
-                Some((stream::iter(told).boxed(), Some((operations, target, principal, true))))
+                Some((stream::iter(told).boxed(), Some((operations, key, principal, true))))
             }
         }
     });

@@ -7,10 +7,10 @@ use berth_shared::protocol::access::{Content, Followed, Readers};
 use futures_util::StreamExt;
 
 use super::*;
-use crate::operations::watch::{Snapshot, WatchTarget};
+use crate::operations::watch::Snapshot;
 
-fn target() -> WatchTarget {
-    WatchTarget { key: EntityKey::new("cart", "a").unwrap(), version: None }
+fn target() -> EntityKey {
+    EntityKey::new("cart", "a").unwrap()
 }
 
 fn user(name: &str) -> Principal {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use berth_shared::auth::{Principal, Role, Target};
 use berth_shared::ids::Version;
+use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::protocol::tags::Tag;
 use berth_shared::telemetry::TraceContext;
@@ -29,7 +30,7 @@ use crate::operations::body::{self, BODY_BYTES_MAX, RequestBody};
 use crate::operations::guard;
 use crate::operations::parse::{check_kind, entity_key};
 use crate::operations::problem::Problem;
-use crate::operations::watch::{ENTITIES_MAX, Snapshot, WatchTarget};
+use crate::operations::watch::{ENTITIES_MAX, Snapshot};
 
 pub(super) const PATH: &str = "/v1/watch";
 
@@ -54,9 +55,9 @@ pub(super) struct Request {
 pub(super) struct WatchedEntity {
     pub(super) kind: String,
     pub(super) id: String,
-    /// The version that the client has. If it is still current, the entity's first message is left out.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) version: Option<Version>,
+    /// Has no effect, because a release can change a state within a version. Clients of 0.7.0 send it.
+    #[serde(default, rename = "version", skip_serializing_if = "Option::is_none")]
+    pub(super) _version: Option<Version>,
 }
 
 impl Request {
@@ -144,8 +145,7 @@ impl<N: Nodes> Api<N> {
                 Err(problem) => refusals.push(refusal(&named.kind, &named.id, problem, trace_id)),
             }
         }
-        let keys: Vec<_> = wanted.iter().map(|wanted| wanted.key.clone()).collect();
-        let permit = permit.watching(self.operations.limits.hold_watched(principal, &keys)?);
+        let permit = permit.watching(self.operations.limits.hold_watched(principal, &wanted)?);
         let changes = self.operations.watches.watch(wanted, principal)?;
         let changes = changes.map(move |(key, snapshot)| message(key.kind(), key.id(), snapshot, trace_id));
         let watch_query = |query| self.watch_query(query, parts, principal, (traceparent, trace_id), Arc::default());
@@ -161,7 +161,7 @@ impl<N: Nodes> Api<N> {
         named: &WatchedEntity,
         parts: &Parts,
         principal: &Principal,
-    ) -> Result<WatchTarget, Problem> {
+    ) -> Result<EntityKey, Problem> {
         check_kind(&named.kind)?;
         let key = entity_key(&named.kind, &named.id)?;
         guard::authorize_or_use(
@@ -171,7 +171,7 @@ impl<N: Nodes> Api<N> {
             Target::Entity(&key),
             &guard::about(parts),
         )?;
-        Ok(WatchTarget { key, version: named.version })
+        Ok(key)
     }
 }
 

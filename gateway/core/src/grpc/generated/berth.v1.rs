@@ -121,7 +121,7 @@ pub struct GetRequest {
     /// The token of an earlier answer.
     #[prost(string, tag = "4")]
     pub session: ::prost::alloc::string::String,
-    /// The caller has these versions, and needs no state of them.
+    /// The caller needs no state of these versions, if it has the digest in the metadata `berth-digest`, which `Get` returns.
     #[prost(uint64, repeated, tag = "7")]
     pub known_versions: ::prost::alloc::vec::Vec<u64>,
     /// Without one, the current state.

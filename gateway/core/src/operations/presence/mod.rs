@@ -27,7 +27,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::task::{Rooms, Shared, Task};
 use super::problem::Problem;
-use super::watch::{Snapshot, WatchTarget, Watches};
+use super::watch::{Snapshot, Watches};
 use crate::forward::{Acting, Forward};
 use crate::nodes::Nodes;
 
@@ -95,7 +95,7 @@ impl<N: Nodes> Presences<N> {
             return Err(Problem::invalid(format!("the key of a join must have 1 to {NAME_BYTES_MAX} bytes")));
         }
 
-        let snapshots = self.watches.watch(vec![WatchTarget { key: key.clone(), version: None }], principal)?;
+        let snapshots = self.watches.watch(vec![key.clone()], principal)?;
         let sender = Sender {
             member: member_id(&principal.name, client_key),
             user: principal.name.to_string(),

@@ -32,7 +32,7 @@ impl Audience {
         Self { readers: Readers { anyone: true, ..Readers::default() }, ..Self::default() }
     }
 
-    /// True if readers may see different fields, so that a version does not tell what a client has.
+    /// True if readers may see different fields.
     pub(crate) fn differs_by_reader(&self) -> bool {
         !self.rules.is_empty()
     }

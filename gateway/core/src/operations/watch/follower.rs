@@ -29,7 +29,7 @@ const LARGE_VIEWS_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Limit on the additions for whose states a follower asks. Users with others read for themselves.
 const ADDITIONS_MAX: usize = 16;
 /// Time after which an entity is read again although it has no new event. A recovery may have taken it back to an older state, or
-/// a deployment through another gateway may have changed what users see.
+/// a deployment through another gateway may have changed its defaults or its rules.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 /// Time without an answer from the owner after which watches are told that their state may be out of date.
 const STALE_AFTER: Duration = Duration::from_secs(30);
@@ -276,8 +276,8 @@ async fn read_changes<N: Nodes>(key: &EntityKey, board: &Board, reader: &Reader<
         tokio::select! {
             biased;
             () = board.read_wanted.notified() => {}
-            // A deployment may change the shown fields and the readers without an event.
-            Ok(()) = deployments.changed(), if board.is_for_users => {}
+            // A deployment may change the defaults, the shown fields and the readers without an event.
+            Ok(()) = deployments.changed() => {}
             () = await_event(key, Known { version, ancestry }, &mut poll, board, reader, waits, seams), if !is_refused => {}
         }
         paced_until = paced_until.max(began) + READ_INTERVAL_MIN;

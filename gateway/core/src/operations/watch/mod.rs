@@ -67,15 +67,6 @@ pub(crate) struct Watches<N> {
     seams: Seams,
 }
 
-/// An entity that a client wants to watch.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct WatchTarget {
-    pub(crate) key: EntityKey,
-    /// The version that the client has, and need not be sent again unless a restore or a recovery may have reused it, or the
-    /// kind's rules add fields.
-    pub(crate) version: Option<Version>,
-}
-
 /// What an entity is at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Snapshot {
@@ -108,15 +99,14 @@ struct Subscription {
     user: Option<Watcher>,
     /// The follower's reads up to this number may be older than what the client has seen.
     outdated_round: u64,
-    /// The version that the client named in its request.
-    claimed: Option<Version>,
     /// Identifies the snapshot that the client has, once the first one is known.
     sent: Option<SnapshotMark>,
     /// True if the client was last sent [`Snapshot::Stale`].
     is_stale: bool,
 }
 
-/// Tells snapshots apart. The version alone does not, because a recovery may reuse it for another state.
+/// Tells snapshots apart. The version alone does not, because a recovery may reuse it for another state, and a release may
+/// change a state without an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct SnapshotMark {
     version: Version,
@@ -131,12 +121,6 @@ type Followers = Arc<Mutex<BTreeMap<(EntityKey, bool), Followed>>>;
 type Waiting = FuturesUnordered<BoxFuture<'static, (Subscription, Option<News>)>>;
 
 impl Snapshot {
-    /// True if a client that has this version has this snapshot. After a restore or a recovery, a version does not tell.
-    pub(crate) fn is_at(&self, version: Version) -> bool {
-        let mark = self.mark();
-        mark.version != Version::MAX && mark.history.is_none() && mark.version == version
-    }
-
     fn mark(&self) -> SnapshotMark {
         let (Tag { version, history }, checksum) = match self {
             Self::Absent => (Tag::bare(0), 0),
@@ -172,7 +156,7 @@ impl<N: Nodes> Watches<N> {
     /// kind's rules apply.
     pub(crate) fn watch(
         &self,
-        wanted: Vec<WatchTarget>,
+        wanted: Vec<EntityKey>,
         principal: &Principal,
     ) -> Result<BoxStream<'static, (EntityKey, Snapshot)>, Problem> {
         self.watch_fields(wanted, principal, &[])
@@ -181,7 +165,7 @@ impl<N: Nodes> Watches<N> {
     /// Like [`Self::watch`]. If a kind's rules add fields, an entity is refused once they hide one of the `needed` from its reader.
     pub(super) fn watch_fields(
         &self,
-        wanted: Vec<WatchTarget>,
+        wanted: Vec<EntityKey>,
         principal: &Principal,
         needed: &[FieldPath],
     ) -> Result<BoxStream<'static, (EntityKey, Snapshot)>, Problem> {
@@ -197,18 +181,18 @@ impl<N: Nodes> Watches<N> {
 
     fn subscribe(
         &self,
-        wanted: Vec<WatchTarget>,
+        wanted: Vec<EntityKey>,
         principal: &Principal,
         needed: &[FieldPath],
     ) -> Result<Vec<Subscription>, Problem> {
         let follower_of = |key: &EntityKey| (key.clone(), Acting::reading(principal, key).is_checked());
         let mut followed = self.followed.lock();
-        let added = wanted.iter().filter(|wanted| !followed.contains_key(&follower_of(&wanted.key))).count();
+        let added = wanted.iter().filter(|key| !followed.contains_key(&follower_of(key))).count();
         if followed.len() + framed_count(&self.framed) + added > self.entities_max {
             let why = "this gateway has reached its limit of watched entities (watched_entities_max); try again later";
             return Err(Problem::new(Code::Overloaded, why));
         }
-        let subscribe = |WatchTarget { key, version }| {
+        let subscribe = |key: EntityKey| {
             let entry = followed
                 .entry(follower_of(&key))
                 .or_insert_with_key(|(_, is_for_users)| Followed::new(*is_for_users, self.awaits_kinds.clone()));
@@ -223,17 +207,7 @@ impl<N: Nodes> Watches<N> {
             }
             let (news, followed) = (board.subscribe(), self.followed.clone());
             let user = board.is_for_users.then(|| Watcher::new(principal, needed));
-            Subscription {
-                key,
-                board,
-                news,
-                followed,
-                user,
-                outdated_round,
-                claimed: version,
-                sent: None,
-                is_stale: false,
-            }
+            Subscription { key, board, news, followed, user, outdated_round, sent: None, is_stale: false }
         };
         Ok(wanted.into_iter().map(subscribe).collect())
     }
@@ -266,7 +240,7 @@ async fn next_change<N: Nodes>(
         let (mut subscription, news) = waiting.next().await?;
         let Some(news) = news else {
             // Whatever is read next is sent, even if it is unchanged, so that the client learns that the outage is over.
-            (subscription.claimed, subscription.sent, subscription.is_stale) = (None, None, true);
+            (subscription.sent, subscription.is_stale) = (None, true);
             subscription.board.ask_for_read();
             let key = subscription.key.clone();
             waiting.push(subscription.next().boxed());
@@ -343,10 +317,7 @@ impl Subscription {
 
     /// Returns whether the client has the snapshot with this mark.
     fn has(&self, mark: SnapshotMark) -> bool {
-        match self.sent {
-            Some(sent) => sent == mark,
-            None => mark.version != Version::MAX && mark.history.is_none() && self.claimed == Some(mark.version),
-        }
+        self.sent == Some(mark)
     }
 
     /// Reads a state that is too large for the follower to keep. The read has a task of its own, because it holds permits, and a

@@ -64,9 +64,6 @@ impl Subscription {
         let judged = audience.judge(&watcher.principal, &self.key);
         let additions = judged.unwrap_or_default();
         self.board.replace_additions(std::mem::replace(&mut watcher.additions, additions), additions);
-        if audience.differs_by_reader() {
-            self.claimed = None;
-        }
 
         let has_state = judged.is_some() && matches!(snapshot, Snapshot::State(..));
         match watcher.needed.iter().find(|field| has_state && audience.hides(additions, field)) {

@@ -6,7 +6,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use berth_shared::auth::Principal;
-use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use futures_util::StreamExt;
@@ -65,8 +64,6 @@ struct Watch {
     seat: Option<Seat>,
     /// No earlier view may be used for it.
     ticket: u64,
-    /// The version of an entity that the client has named.
-    claimed: Option<Version>,
     reading: Mutex<Option<Arc<Reading>>>,
     /// The content of its last frame.
     shown: Mutex<Option<Arc<Kept>>>,
@@ -85,18 +82,15 @@ impl<N: Nodes> Framer<N> {
     /// everything that was acknowledged before this call.
     pub(crate) fn add(&self, number: u64, framed: Framed, principal: &Principal, time: Duration) -> Option<()> {
         let live = &*self.live;
-        let (claimed, held) = match &framed {
-            Framed::Entity(target) => {
-                (target.version, (live.limits.hold_watched(principal, std::slice::from_ref(&target.key)).ok()?, None))
-            }
-            Framed::Page(request) => (None, (None, Some(live.limits.enter_live_query(principal, request).ok()?))),
-            Framed::Totals(request) => (None, (None, Some(live.limits.enter_live_query(principal, request).ok()?))),
+        let held = match &framed {
+            Framed::Entity(key) => (live.limits.hold_watched(principal, std::slice::from_ref(key)).ok()?, None),
+            Framed::Page(request) => (None, Some(live.limits.enter_live_query(principal, request).ok()?)),
+            Framed::Totals(request) => (None, Some(live.limits.enter_live_query(principal, request).ok()?)),
         };
         let (topic, seat) =
             Topic::join(Name::of(framed, principal, time, live), principal, &self.following.family, live)?;
         let (ticket, mut state) = (self.following.family.ask(), self.state.lock());
-        let watch =
-            Watch { topic, seat, ticket, claimed, reading: Mutex::default(), shown: Mutex::default(), _held: held };
+        let watch = Watch { topic, seat, ticket, reading: Mutex::default(), shown: Mutex::default(), _held: held };
         state.watches.insert(number, Arc::new(watch));
         state.wanted = ticket;
         self.changed.notify_one();
@@ -187,7 +181,7 @@ impl<N: Nodes> Framer<N> {
         let mut frame = Frame { ticket, ..Frame::default() };
         for ((number, watch), outcome) in watches.iter().zip(outcomes) {
             match (watch.content(outcome), outcome) {
-                (Some(kept), _) => frame.contents.extend(watch.show(&kept, outcome).then_some((*number, kept))),
+                (Some(kept), _) => frame.contents.extend(watch.show(&kept).then_some((*number, kept))),
                 (None, Outcome::NotReady(cause)) => frame.leaving.push((*number, Some(cause.clone()))),
                 (None, _) => frame.leaving.push((*number, None)),
             }
@@ -255,13 +249,9 @@ impl Watch {
         }
     }
 
-    /// Notes the watch's content, and returns whether the client lacks it. If rules add fields, a version does not tell that.
-    fn show(&self, kept: &Arc<Kept>, outcome: &Outcome) -> bool {
-        let claimed = self.claimed.filter(|_| !matches!(outcome, Outcome::ByReader(_)));
-        match (self.shown.lock().replace(kept.clone()), &kept.content) {
-            (Some(before), content) => !Arc::ptr_eq(&before, kept) && before.content != *content,
-            (None, Content::Entity(_, snapshot)) => !claimed.is_some_and(|version| snapshot.is_at(version)),
-            (None, _) => true,
-        }
+    /// Notes the watch's content, and returns whether the client lacks it.
+    fn show(&self, kept: &Arc<Kept>) -> bool {
+        let before = self.shown.lock().replace(kept.clone());
+        before.is_none_or(|before| !Arc::ptr_eq(&before, kept) && before.content != kept.content)
     }
 }

@@ -19,12 +19,12 @@ pub(crate) use self::framer::{Frame, Framer};
 
 use super::Shareable;
 use crate::operations::query::{FoundPage, QueryRequest, Totals, TotalsRequest};
-use crate::operations::watch::{Snapshot, WatchTarget};
+use crate::operations::watch::Snapshot;
 
 /// A watch that its caller's roles allow.
 #[derive(Clone, Debug)]
 pub(crate) enum Framed {
-    Entity(WatchTarget),
+    Entity(EntityKey),
     Page(QueryRequest),
     Totals(TotalsRequest),
 }
@@ -42,7 +42,7 @@ impl Framed {
     /// The root of the family in whose frames the watch can be, if there is one.
     pub(crate) fn family(&self) -> Option<EntityKey> {
         match self {
-            Self::Entity(target) => EntityKey::new(target.key.root().0, target.key.root().1).ok(),
+            Self::Entity(key) => EntityKey::new(key.root().0, key.root().1).ok(),
             Self::Page(request) => request.family().filter(|_| request.consistency == Consistency::Linearizable),
             Self::Totals(request) => request.family().filter(|_| request.consistency == Consistency::Linearizable),
         }

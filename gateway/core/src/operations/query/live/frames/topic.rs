@@ -65,9 +65,7 @@ struct Read<N> {
 impl Name {
     pub(super) fn of<N: Nodes>(framed: Framed, principal: &Principal, time: Duration, live: &LiveQueries<N>) -> Self {
         match framed {
-            Framed::Entity(target) => {
-                Self::Entity { is_for_users: Acting::reading(principal, &target.key).is_checked(), key: target.key }
-            }
+            Framed::Entity(key) => Self::Entity { is_for_users: Acting::reading(principal, &key).is_checked(), key },
             Framed::Page(request) => Self::Page(key_of(request, principal, time, live)),
             Framed::Totals(request) => Self::Totals(key_of(request, principal, time, live)),
         }
