@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use berth_types::decimal;
 use berth_types::field_path::FieldPath;
 use berth_types::ids::Version;
-use berth_types::index::{self, Scalar};
+use berth_types::index::{self, Collation, Scalar};
 use berth_types::schema::{Schema, TextType};
 
 use super::erased::{self, Kind, State};
@@ -37,9 +37,11 @@ pub struct UniqueFields {
     kind: Arc<dyn Kind>,
     /// The field of declaration `n` has the slot `2n`, and the field that it is claimed from has `2n + 1`.
     paths: Paths,
-    /// For each declaration, the scale of its field if that is a decimal.
-    scales: Vec<Option<u8>>,
+    /// For each declaration, the collation of its field if one value has several spellings.
+    collations: Vec<Option<Collation>>,
     declaration: u64,
+    /// Set if a field has times. See [`Self::by_spelling`].
+    by_spelling: Option<Arc<Self>>,
 }
 
 /// A decision that has written events. A state is `None` where the entity does not exist.
@@ -102,18 +104,35 @@ impl UniqueFields {
                 seen.push(field);
             }
         }
-        let scale = |unique: &Unique| match Schema::new(kind.state_schema()).field(unique.field).ok()?.text_type()? {
-            TextType::Decimal { scale } => Some(scale),
-            _ => None,
+        let collation =
+            |unique: &Unique| match Schema::new(kind.state_schema()).field(unique.field).ok()?.text_type()? {
+                TextType::Decimal { scale } => Some(Collation::Decimal { scale }),
+                TextType::Time => Some(Collation::Instant),
+                TextType::Plain | TextType::Timestamp => None,
+            };
+        let with = |collations: Vec<_>, by_spelling| Self {
+            kind: kind.clone(),
+            paths: paths.clone(),
+            declaration: hash_declaration(&**kind, &collations),
+            collations,
+            by_spelling,
         };
-        let scales: Vec<_> = kind.unique().iter().map(scale).collect();
-        let fields = Self { kind: kind.clone(), paths, declaration: hash_declaration(&**kind, &scales), scales };
+        let collations: Vec<_> = kind.unique().iter().map(collation).collect();
+        let without_times: Vec<_> = collations.iter().map(|it| it.filter(|it| *it != Collation::Instant)).collect();
+        let by_spelling = (without_times != collations).then(|| Arc::new(with(without_times, None)));
+        let fields = with(collations, by_spelling);
+
         let initial = fields.values(kind.name(), Some(&kind.initial())).unwrap_or_default();
         if let Some((unique, _)) = kind.unique().iter().zip(initial).find(|(_, values)| values.iter().count() > 0) {
             let cause = "the initial state has a value in one of the two fields; make both an Option".to_owned();
             return Err(describe::Error::Unique { field: unique.field, cause });
         }
         Ok((!seen.is_empty()).then_some(fields))
+    }
+
+    /// The same fields as release 0.7.0 claims them: each time by its spelling.
+    pub fn by_spelling(self: &Arc<Self>) -> &Arc<Self> {
+        self.by_spelling.as_ref().unwrap_or(self)
     }
 
     /// Identifies all that decides which values stored entities have. It is never 0.
@@ -213,8 +232,11 @@ impl UniqueFields {
         fields.set(empty, &Scalar::Text("".into()));
         self.kind.extract(state, &self.paths, &mut fields)?;
         let hash = |unique: &Unique, slot: usize| {
-            let shortest = self.scales[slot / 2].and_then(|scale| shortest_decimal(fields.get(slot), scale));
-            let encoded = shortest.as_ref().map_or_else(|| fields.get(slot), index::Value::as_bytes);
+            let respelled = self.collations[slot / 2].and_then(|collation| match collation {
+                Collation::Decimal { scale } => shortest_decimal(fields.get(slot), scale),
+                Collation::Instant => time_in_utc(fields.get(slot)),
+            });
+            let encoded = respelled.as_ref().map_or_else(|| fields.get(slot), index::Value::as_bytes);
             (encoded != fields.get(null) && encoded != fields.get(empty))
                 .then(|| ValueHash::new(scope, unique.field, encoded))
         };
@@ -224,9 +246,13 @@ impl UniqueFields {
 }
 
 /// Shards store the result, and claim all values again if it changes.
-fn hash_declaration(kind: &dyn Kind, scales: &[Option<u8>]) -> u64 {
-    let fields = kind.unique().iter().zip(scales);
-    let fields: Vec<_> = fields.map(|(unique, scale)| (unique.field, unique.claimed_from, scale.is_some())).collect();
+fn hash_declaration(kind: &dyn Kind, collations: &[Option<Collation>]) -> u64 {
+    let sort = |collation: Option<Collation>| match collation {
+        Some(Collation::Instant) => json!("time"),
+        other => json!(other.is_some()),
+    };
+    let fields = kind.unique().iter().zip(collations);
+    let fields: Vec<_> = fields.map(|(unique, it)| (unique.field, unique.claimed_from, sort(*it))).collect();
     xxhash_rust::xxh3::xxh3_64(json!([kind.state_version(), fields]).to_string().as_bytes()) | 1
 }
 
@@ -235,6 +261,13 @@ fn shortest_decimal(encoded: &[u8], scale: u8) -> Option<index::Value> {
     let units = decimal::parse(&index::Value::from_bytes(encoded)?.whole_text()?, scale).ok()?;
     let text = decimal::format(units.into(), scale);
     Some(index::Value::text(if scale == 0 { &text } else { text.trim_end_matches('0').trim_end_matches('.') }))
+}
+
+/// The one spelling by which a time is claimed: that of JavaScript's `toISOString`, with more digits if it needs them. So values
+/// that were stored in this spelling keep their claims.
+fn time_in_utc(encoded: &[u8]) -> Option<index::Value> {
+    let collated = Some(Collation::Instant.apply(encoded)).filter(|value| !value.is_cut())?;
+    Some(index::Value::text(Collation::Instant.shown(&collated).as_str()?))
 }
 
 /// Names the entities among which a value is unique: those of the kind, and for a child only those of its family.

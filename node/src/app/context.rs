@@ -99,6 +99,7 @@ impl NodeContext {
         let supported = config.peer.versions.supported();
         let versions = Arc::new(NodeVersions::new(identity.cluster_version(), supported, config.cluster.hold_version));
         observe::version(&node.metrics, &versions.committed);
+        node.program.follow(versions.committed.clone());
         let peers =
             Peers::refusing_older(seams.for_consensus(), node.speaker(cluster), Some(versions.committed.clone()));
         // These come first, because groups keep the addresses with which their members were added. If this directory is a

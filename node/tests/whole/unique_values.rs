@@ -3,6 +3,8 @@
 use std::convert::Infallible;
 
 use berth_node::entity::{Context, Decision, Entity, Outcome, Registry, Unique};
+use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::protocol::peer::Versions;
 use berth_testkit::TestCluster;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -218,4 +220,30 @@ async fn duplicates_are_named_until_they_are_resolved() {
     assert_eq!(cluster.ask("DELETE", "/v1/entities/user/103", &[], "").await.status, 204);
     cluster.pass(61).await;
     assert!(!findings(&cluster).await.contains("values-unclaimed"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn times_are_claimed_by_their_instants_once_the_version_has_risen() {
+    let previous = Versions { newest: ClusterVersion::FLOOR.0, ..Versions::default() };
+    let mut shop = Shop::start(|config| config.peer.versions = previous).await;
+    let state = "state: t.object({ email: t.string({ format: 'date-time' }), wanted: t.string() })";
+    shop.deploy(script("wanted", &format!("unique, {state}"))).await;
+
+    // Owners of the previous release claim a time by its spelling, so all others must do the same.
+    assert!(gets(&shop.0, "ann", "2030-01-01T12:00:00+02:00").await);
+    assert!(gets(&shop.0, "bob", "2030-02-01T12:00:00+02:00").await);
+    assert!(gets(&shop.0, "cy", "2030-02-01T10:00:00Z").await);
+
+    shop.0.stop(0).await;
+    shop.0.machines[0].config.peer.versions = Versions::default();
+    shop.0.run(0).await.unwrap();
+    shop.0.ready().await;
+    shop.0.until("the duplicate is named", async || findings(&shop.0).await.contains("values-unclaimed")).await;
+    await_claims(&shop.0).await;
+
+    for (time, is_free) in
+        [("2030-01-01T10:00:00Z", false), ("2030-01-01T05:00:00.0-05:00", false), ("2030-01-01T12:00:00Z", true)]
+    {
+        assert_eq!(gets(&shop.0, "dan", time).await, is_free, "{time}");
+    }
 }

@@ -53,13 +53,12 @@ pub(super) fn check(
         }
     }
     if let Some(before) = before.filter(|_| terms.may_have_entities(kind)) {
-        let is_decimal = |definition, field| meaning(definition, field) == Some(Meaning::Decimal);
         let kept = after.unique().iter().filter(|it| before.unique().iter().any(|old| old.field == it.field));
         for field in kept.map(|unique| unique.field) {
-            if is_decimal(before, field) != is_decimal(after, field) {
+            if meaning(before, field) != meaning(after, field) {
                 warnings.push(format!(
-                    "the unique field {field} becomes a decimal or stops being one, so others can take its stored values until each \
-                     entity claims its own again"
+                    "the unique field {field} becomes a time or a decimal, or stops being one, so others can take its stored values \
+                     until each entity claims its own again"
                 ));
             }
         }

@@ -136,6 +136,22 @@ fn a_unique_decimal_is_claimed_by_its_value() {
     assert!(told.contains("others can take its stored values"), "{told}");
 }
 
+#[test]
+fn a_unique_time_is_claimed_by_its_instant() {
+    let unique = "unique: [{ field: 'n', claimedFrom: 'wanted', answer: 'claimed' }], internal: ['claimed'], \
+        commands: { go: t.any(), claimed: t.object({ outcome: t.outcome() }) }, evolve: { set: (_, { n }) => n }, \
+        state: t.object({ n: t.optional(t.time()), wanted: t.optional(t.time()) }), initial: {}";
+    for (held, is_same) in
+        [("2030-01-01T10:00:00.000Z", true), ("2030-01-01T05:00:00-05:00", true), ("2030-01-01T10:00:00.0001Z", false)]
+    {
+        let deciding = format!("decide: {{ go: (_, body) => set(body), claimed: () => set({{ n: '{held}' }}) }}");
+        let mut session = session(PATIENT, &source("() => ({})", &format!("{unique}, {deciding}")));
+        go(&mut session, json!({ "wanted": "2030-01-01T12:00:00+02:00" })).unwrap();
+        let granted = session.step(json!({ "step": "answer", "command": "claimed", "outcome": { "accepted": null } }));
+        assert_eq!(granted.as_ref().is_ok_and(|seen| seen["state"]["n"] == held), is_same, "{held}: {granted:?}");
+    }
+}
+
 const TIMED: &str = "state: t.object({ n: t.nullable(t.time()), mail: t.string({ format: 'email' }) }), \
     initial: { n: null, mail: '' }, evolve: { set: (state, set) => ({ ...state, ...set }) }";
 

@@ -26,7 +26,7 @@ pub(in crate::executor) fn verdict_without_kind(
         return Ok(Some(Verdict::without_events(view, Outcome::done())));
     }
     if matches!(command.internal.as_deref(), Some(InternalCommand::Claim))
-        && let Some(fields) = shard.registry().unique_fields(command.key.kind())
+        && let Some(fields) = shard.unique_fields(&shard.registry(), command.key.kind())
     {
         let messages = fields.claims(&command.key, existing(view))?;
         return Ok(Some(Verdict { messages, ..Verdict::without_events(view, Outcome::done()) }));
@@ -34,7 +34,7 @@ pub(in crate::executor) fn verdict_without_kind(
 
     let Some(notice) = command.notice() else { return Ok(None) };
     shard.awaited_claims.note(&command.key, notice);
-    let Some(fields) = shard.registry().unique_fields(command.key.kind()).cloned() else {
+    let Some(fields) = shard.unique_fields(&shard.registry(), command.key.kind()) else {
         // After a rollback, the kind would take this for the grant of an empty value, and lose the one that it holds.
         return Ok(notice.is_unasked().then(|| Verdict::without_events(view, Outcome::done())));
     };
@@ -54,7 +54,7 @@ pub(in crate::executor) fn verdict_without_kind(
 /// rollback, entities may take values without any claim.
 pub(in crate::executor) fn claim_mark(shard: &Shard, kind: &str) -> Option<AgendaChange> {
     let claimed = shard.machine().agenda.claim_mark(kind)?.declaration;
-    let declared = shard.registry().unique_fields(kind).map_or(0, |fields| fields.declaration());
+    let declared = shard.unique_fields(&shard.registry(), kind).map_or(0, |fields| fields.declaration());
     (claimed != declared).then(|| ClaimMark::first(declared).row(kind))
 }
 
@@ -99,7 +99,7 @@ fn follow_change(basis: &Basis, view: &View, command: &Command, verdict: &mut Ve
     }
 
     let is_skipped = planted::is(Bug::ErasureKeepsClaims) && matches!(command.action, Action::Erase);
-    if let Some(fields) = registry.unique_fields(command.key.kind()).filter(|_| !is_skipped) {
+    if let Some(fields) = basis.shard.unique_fields(&registry, command.key.kind()).filter(|_| !is_skipped) {
         // A migration may move values into a unique field. A job claims them afterwards.
         let is_migration = matches!(command.action, Action::Migrate(_));
         let is_granted = |value| is_migration || command.notice().is_some_and(|notice| notice.grants(value));

@@ -10,6 +10,7 @@ use std::time::Duration;
 use berth_node_entity::uniqueness::UniqueFields;
 use berth_node_storage::store::Purpose;
 use berth_shared::backoff::Backoff;
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::key::EntityKey;
 use futures_util::future::{join_all, try_join_all};
 
@@ -34,7 +35,7 @@ pub fn claim_marks(shard: &Shard) -> Vec<(&'static str, ClaimMark)> {
     let served = registry.iter().filter(|kind| kind.script().is_none_or(|script| !script.definition().is_removed));
 
     let mark_of = |kind: &'static str| {
-        let declaration = registry.unique_fields(kind)?.declaration();
+        let declaration = shard.unique_fields(&registry, kind)?.declaration();
         let stored = shard.machine().agenda.claim_mark(kind).filter(|mark| mark.declaration == declaration).cloned();
         let mut mark = stored.unwrap_or_else(|| ClaimMark::first(declaration));
         // Both halves of a split inherit all ids.
@@ -54,9 +55,23 @@ pub(super) async fn run(owner: &Owner) {
         return;
     }
 
+    // The declarations of times change with the cluster's version.
+    let version = owner.shard.state.program.version();
+    let earlier = version.get();
+    if earlier < ClusterVersion::UNIQUE_INSTANTS {
+        tokio::select! {
+            biased;
+            () = version.exceeds(earlier) => {}
+            () = claim_kinds(owner) => version.exceeds(earlier).await,
+        }
+    }
+    claim_kinds(owner).await;
+}
+
+async fn claim_kinds(owner: &Owner) {
     let (registry, mut passes) = (owner.shard.registry(), Vec::new());
     for (kind, mark) in claim_marks(&owner.shard) {
-        let fields = registry.unique_fields(kind).cloned();
+        let fields = owner.shard.unique_fields(&registry, kind);
         passes.extend(fields.map(|fields| claim_kind(owner, Claiming { owner: owner.clone(), kind, fields, mark })));
     }
     join_all(passes).await;

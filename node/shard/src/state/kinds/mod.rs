@@ -15,8 +15,10 @@ use std::sync::Arc;
 
 use berth_node_entity::Registry;
 use berth_node_entity::script::Deployment;
+use berth_node_entity::uniqueness::UniqueFields;
 use berth_node_storage::record::Batch;
 use berth_node_storage::store;
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::key::EntityKey;
 use berth_shared::views::deployment_view::DeploymentId;
 use bytes::Bytes;
@@ -58,6 +60,13 @@ impl Shard {
 
     pub fn registry(&self) -> Arc<Registry> {
         self.state.kinds.load().registry.clone()
+    }
+
+    /// The unique fields of a kind of `registry`, as all owners of the cluster claim them.
+    pub(crate) fn unique_fields(&self, registry: &Registry, kind: &str) -> Option<Arc<UniqueFields>> {
+        let fields = registry.unique_fields(kind)?;
+        let has_instants = self.state.program.version().allows(ClusterVersion::UNIQUE_INSTANTS);
+        Some(if has_instants { fields } else { fields.by_spelling() }.clone())
     }
 
     /// Those of the whole node.

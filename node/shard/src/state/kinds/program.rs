@@ -7,6 +7,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use berth_node_entity::Registry;
 use berth_node_entity::script::{Deployment, Host};
 use berth_node_storage::store::{self, Store};
+use berth_shared::cluster_version::{ClusterVersion, Committed};
 use berth_shared::ids::ShardId;
 use berth_shared::views::deployment_view::DeploymentId;
 use bytes::Bytes;
@@ -37,6 +38,8 @@ pub struct Program {
     newest_id: watch::Sender<DeploymentId>,
     /// The kinds for clients before the first deployment, if some examples are hidden from them.
     first: ArcSwapOption<Registry>,
+    /// The newest version, unless [`Self::follow`] was called.
+    version: ArcSwap<Committed>,
 }
 
 /// An index from the node's settings, whose kind may be a deployed one.
@@ -65,6 +68,7 @@ impl Program {
             newest,
             newest_id,
             first,
+            version: ArcSwap::from_pointee(Committed::new(ClusterVersion::NEWEST)),
         }
     }
 
@@ -90,6 +94,15 @@ impl Program {
         let own = &self.own.registry;
         let first = own.without(|kind| own.is_example(kind) && !wanted.iter().any(|wanted| wanted == kind));
         Self { first: ArcSwapOption::from_pointee(first), ..self }
+    }
+
+    /// Makes the shards keep to the rules of the cluster's version. It must be called before they run.
+    pub fn follow(&self, version: Committed) {
+        self.version.store(Arc::new(version));
+    }
+
+    pub(crate) fn version(&self) -> Arc<Committed> {
+        self.version.load_full()
     }
 
     /// The kinds that clients can use. A shard may have those of an earlier deployment for a moment.
