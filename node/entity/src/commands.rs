@@ -67,17 +67,6 @@ impl<C: DeserializeOwned + Send + Sync + 'static> Commands<C> {
         Ok(schema.decode_by_value(body, |body| self.decode_as_spelled(command, schema, body))?.named(name))
     }
 
-    /// See [`Kind::unenforced_formats`](super::erased::Kind::unenforced_formats).
-    pub(super) fn unenforced_formats(&self) -> Vec<[&str; 3]> {
-        let each = self.schemas.iter().flat_map(|(command, schema)| {
-            schema
-                .unenforced_formats
-                .iter()
-                .map(move |(pointer, format)| [command, pointer, format].map(String::as_str))
-        });
-        each.collect()
-    }
-
     fn decode_as_spelled(&self, command: &str, schema: &BodySchema, body: &[u8]) -> Result<Command, CommandError> {
         let unreadable =
             |error: json::Error| CommandError::Invalid { detail: error.to_string(), violations: Vec::new() };

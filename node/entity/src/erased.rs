@@ -140,11 +140,6 @@ pub trait Kind: fmt::Debug + Send + Sync {
     /// Returns the declared name if the kind has such a command, also for an alias.
     fn declared_command(&self, command: &str) -> Option<&'static str>;
 
-    /// The formats that the types of a kind in Rust do not enforce, each after its command and its place in the body.
-    fn unenforced_formats(&self) -> Vec<[&str; 3]> {
-        Vec::new()
-    }
-
     /// [`Entity::ERASING`].
     fn erasing(&self) -> &'static [&'static str] {
         &[]

@@ -11,9 +11,11 @@ use berth_types::index::{
     self, Condition, ELEMENTS_MAX, FIELDS_MAX, FieldError, INDEXES_MAX, Layout, Number, Operator, PARENT, Scalar,
     TENANT, TypedField, UPDATED, Value,
 };
+use berth_types::schema::Forms;
 
 use super::erased::{self, ELEMENTS, INDEX_BYTES, Kind, State};
 use super::extract::{Fields, Paths};
+use super::index_flaws;
 use super::misfits::{Checks, Misfit};
 
 pub use berth_types::index::Definition;
@@ -87,6 +89,8 @@ pub enum Cause {
         "the fields {0:?} and {1:?} both lead into arrays, but `on` has at most one such field; move one to `with`, where it is a filter"
     )]
     TwoArrays(String, String),
+    #[error("the field {0:?} {1}")]
+    Misleading(String, &'static str),
     /// No longer returned. Programs may name it.
     #[error("the array field {0:?} is in `with`")]
     ArrayInWith(String),
@@ -119,6 +123,9 @@ impl Indexes {
         }
         if self.declared.len() == INDEXES_MAX {
             return Err(Cause::TooMany);
+        }
+        if self.kind.script().is_none() {
+            check_rust_types(self.kind.state_schema(), &layout)?;
         }
         let (array, lists) = find_arrays(&layout)?;
         let slots: Vec<_> = layout.fields().iter().map(|field| self.slot(field)).collect();
@@ -269,6 +276,13 @@ impl Indexes {
         self.fields.push(name.to_owned());
         self.fields.len() - 1
     }
+}
+
+fn check_rust_types(state_schema: &serde_json::Value, layout: &Layout) -> Result<(), Cause> {
+    let state = Forms::new(state_schema);
+    let mut fields = layout.fields().iter().filter(|field| !index::is_built_in(field.name()));
+    let flawed = fields.find_map(|field| Some((field.name(), index_flaws::find(&state, &field.path)?)));
+    flawed.map_or(Ok(()), |(field, flaw)| Err(Cause::Misleading(field.to_owned(), flaw)))
 }
 
 /// Returns the places of an index's array fields: in `on`, and in `with`.

@@ -34,6 +34,7 @@ pub mod extract;
 pub mod family;
 mod guard;
 mod index;
+mod index_flaws;
 #[doc(hidden)]
 pub mod indexes;
 mod json;
@@ -70,8 +71,6 @@ pub mod uniqueness;
 mod variant;
 #[doc(hidden)]
 pub mod violations;
-#[doc(hidden)]
-pub mod warnings;
 
 #[cfg(test)]
 mod tests;

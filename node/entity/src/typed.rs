@@ -138,10 +138,6 @@ impl<E: Entity> Kind for Erased<E> {
         E::ERASING
     }
 
-    fn unenforced_formats(&self) -> Vec<[&str; 3]> {
-        self.commands.unenforced_formats()
-    }
-
     fn declared_command(&self, command: &str) -> Option<&'static str> {
         self.commands.declared(command)
     }

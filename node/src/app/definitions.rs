@@ -52,9 +52,6 @@ pub(crate) fn declare(config: &Config, mut registry: Registry, tracing: Tracing)
         };
         indexes.push(ConfiguredIndex { kind, on, with });
     }
-    for warning in crate::entity::warnings::of(&registry) {
-        tracing::warn!("{warning}");
-    }
     for kind in registry.iter() {
         if let Some(warning) = tombstones::lengthening(&**kind, config) {
             tracing::warn!(kind = kind.name(), "{warning}");

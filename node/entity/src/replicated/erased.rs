@@ -89,10 +89,6 @@ impl<R: Replicated> Kind for Erased<R> {
         running::within(context.key, || contain(R::KIND, "decide", decide))?
     }
 
-    fn unenforced_formats(&self) -> Vec<[&str; 3]> {
-        self.commands.unenforced_formats()
-    }
-
     fn declared_command(&self, command: &str) -> Option<&'static str> {
         self.commands.declared(command)
     }

@@ -16,8 +16,8 @@ enum Meaning {
     Decimal,
 }
 
-/// Returns the warnings. Only a named index is refused: decisions rely on its answers, and programs of release 0.3.0 have none. The
-/// error continues a sentence that begins with the kind.
+/// Returns the warnings. An index that would compare times as text is refused, except in a rollback. The error
+/// continues a sentence that begins with the kind.
 pub(super) fn check(
     kind: &str,
     before: Option<&Definition>,
@@ -28,14 +28,13 @@ pub(super) fn check(
         return Ok(Vec::new());
     }
     let mut warnings = Vec::new();
-    let indexed_before = before.map_or_default(|it| indexed_fields(it, false));
-    let queried = indexed_fields(after, true);
-    for field in indexed_fields(after, false) {
+    let indexed_before = before.map_or_default(indexed_fields);
+    for field in indexed_fields(after) {
         let now = meaning(after, &field);
         let earlier = before.filter(|_| indexed_before.contains(&field)).and_then(|before| meaning(before, &field));
         let flaw = if now.is_none() { flaw(after, &field) } else { None };
-        if let Some((Meaning::Time, cause)) = flaw.filter(|_| queried.contains(&field) && !terms.is_rollback) {
-            return Err(format!("has a named index that would compare the time {field} as text, because {cause}"));
+        if let Some((Meaning::Time, cause)) = flaw.filter(|_| !terms.is_rollback) {
+            return Err(format!("has an index that would compare the time {field} as text, because {cause}"));
         }
         let keeps_states =
             |before: &&Definition| before.state_version == after.state_version && terms.may_have_entities(kind);
@@ -84,9 +83,8 @@ impl Meaning {
 }
 
 /// In their canonical spellings.
-fn indexed_fields(definition: &Definition, only_named: bool) -> BTreeSet<String> {
-    let indexes = definition.indexes().filter(|(name, _)| !only_named || name.is_some());
-    let fields = indexes.flat_map(|(_, index)| index.on.into_iter().chain(index.with));
+fn indexed_fields(definition: &Definition) -> BTreeSet<String> {
+    let fields = definition.indexes().flat_map(|(_, index)| index.on.into_iter().chain(index.with));
     fields.filter_map(|field| Some(Schema::new(&definition.state).field(&field).ok()?.path.to_string())).collect()
 }
 

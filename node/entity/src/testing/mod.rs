@@ -40,7 +40,6 @@ mod successes;
 mod tests;
 mod typed;
 mod users;
-mod warnings;
 mod watch;
 mod world;
 
@@ -91,7 +90,6 @@ impl<E: Entity> Scenario<E> {
     #[track_caller]
     pub fn new(entity: E) -> Self {
         let registry = or_panic(Registry::new().add(entity));
-        warnings::print(&registry);
         Self::of(Runner::new(registry, or_panic(EntityKey::new(E::KIND, &id_for(E::KIND, "test"))), start()))
     }
 

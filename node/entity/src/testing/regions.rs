@@ -51,7 +51,6 @@ impl<R: Replicated> Regions<R> {
     #[track_caller]
     pub fn new<'a>(kind: R, regions: impl IntoIterator<Item = &'a str>) -> Self {
         let registry = or_panic(Registry::new().add_replicated(kind));
-        super::warnings::print(&registry);
         let kind = or_panic(registry.get(R::KIND).ok_or("the kind was not added")).clone();
         let region = |(name, number): (&str, u64)| {
             (name.to_owned(), Region { origin: Origin(number), version: 0, state: kind.initial() })

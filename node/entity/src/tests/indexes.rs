@@ -133,7 +133,7 @@ fn fields_have_the_values_of_the_json() {
         json!({ "payment": { "card": { "digits": 4242 } }, "seats": { "7": true }, "raw": { "a": { "b": 1.5 }, "c": [1] } }),
         json!({ "parent": { "parent": { "totalCents": 3 } }, "nested": { "city": "Rome" } }),
     ];
-    let fields = "totalCents ratio initial due address.city payment payment.voucher payment.card.digits delivery.by \
+    let fields = "totalCents ratio initial due address.city payment.voucher payment.card.digits delivery.by \
         delivery.days labels.a labels.c seats.7 raw raw.a.b raw.c parent.parent.totalCents nested.city";
     let registry = orders();
     let kind = registry.get("order").unwrap();

@@ -1,8 +1,6 @@
 //! Finds the formats that the schema of a command in Rust promises, but that its types do not enforce. A `String` with
 //! `#[schemars(email)]` takes any text, whereas a `Timestamp` checks its own. Pure.
 
-use std::collections::BTreeSet;
-
 use jsonschema::Draft;
 use serde_json::Value;
 
@@ -13,12 +11,9 @@ use super::{Step, body_with};
 /// No format allows this text.
 const INVALID: &str = "( {";
 
-/// A JSON Pointer into the body, and the format there.
-pub(crate) type Unenforced = BTreeSet<(String, String)>;
-
 /// `stops_at` returns where the types stop when they parse a body.
-pub(super) fn unenforced(schema: &Value, stops_at: &dyn Fn(&Value) -> Option<String>) -> Unenforced {
-    let (mut found, mut waiting) = (BTreeSet::new(), vec![(Schema::new(schema), Vec::new())]);
+pub(super) fn has_unenforced(schema: &Value, stops_at: &dyn Fn(&Value) -> Option<String>) -> bool {
+    let mut waiting = vec![(Schema::new(schema), Vec::new())];
     while let Some((schema, place)) = waiting.pop() {
         let refuses = |value: Value| {
             let (pointer, body) = body_with(&place, value);
@@ -34,7 +29,7 @@ pub(super) fn unenforced(schema: &Value, stops_at: &dyn Fn(&Value) -> Option<Str
             && !refuses(INVALID.into())
             && jsonschema::options().is_known_format(Draft::Draft202012, format)
         {
-            found.insert((body_with(&place, Value::Null).0, format.to_owned()));
+            return true;
         }
 
         let inside = |step| [&place[..], &[step]].concat();
@@ -43,5 +38,5 @@ pub(super) fn unenforced(schema: &Value, stops_at: &dyn Fn(&Value) -> Option<Str
         waiting.extend(schema.entries().map(|entry| (entry, inside(Step::Property("*".to_owned())))));
         waiting.extend(schema.item(0).map(|item| (item, inside(Step::FirstItem))));
     }
-    found
+    false
 }

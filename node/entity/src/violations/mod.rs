@@ -76,20 +76,20 @@ pub(super) struct BodySchema {
     is_walked: OnceLock<bool>,
     /// True if the schema forbids something that the types accept. Parsed bodies must then be validated too.
     pub(super) is_stricter_than_types: bool,
-    pub(super) unenforced_formats: formats::Unenforced,
     pub(super) has_decimals: bool,
 }
 
 impl BodySchema {
-    /// `stops_at` returns where the types stop when they parse a body. Formats are not checked.
+    /// `stops_at` returns where the types stop when they parse a body. Formats are checked only if the types leave one
+    /// unchecked, because most types check their own.
     pub(super) fn new(schema: &Value, stops_at: &dyn Fn(&Value) -> Option<String>) -> Result<Self, String> {
         let schema = &decimals::with_patterns(schema)?;
+        if formats::has_unenforced(schema, stops_at) {
+            return Self::compile(schema, Library::new(schema).with_formats());
+        }
+
         let compiled = Self::compile(schema, Library::new(schema))?;
-        Ok(Self {
-            is_stricter_than_types: !are_enforced(schema, Some(&mut Vec::new()), stops_at),
-            unenforced_formats: formats::unenforced(schema, stops_at),
-            ..compiled
-        })
+        Ok(Self { is_stricter_than_types: !are_enforced(schema, Some(&mut Vec::new()), stops_at), ..compiled })
     }
 
     /// Also checks the formats that the library knows. [`unchecked_formats`] lists the others.
@@ -155,7 +155,6 @@ impl BodySchema {
             graph,
             is_walked,
             is_stricter_than_types: true,
-            unenforced_formats: BTreeSet::new(),
             has_decimals: has_member(schema, &|name, _| name == decimal::KEYWORD),
         })
     }

@@ -47,7 +47,7 @@ fn a_time_without_seconds_is_a_time_under_the_new_rules() {
 }
 
 #[test]
-fn a_time_that_compares_as_text_is_reported() {
+fn a_time_that_compares_as_text_is_refused() {
     for (field, cause) in [
         ("datetime({ offset: true, local: true })", "may lack an offset"),
         (
@@ -56,9 +56,10 @@ fn a_time_that_compares_as_text_is_reported() {
         ),
         ("t.union([t.time(), t.literal('never')])", "other forms"),
     ] {
-        assert!(warnings(&[field], UNNAMED).unwrap().contains(cause), "{field}");
-        let refusal = warnings(&[field], NAMED).unwrap_err();
-        assert!(refusal.contains("would compare the time n as text") && refusal.contains(cause), "{refusal}");
+        for index in [NAMED, UNNAMED] {
+            let refusal = warnings(&[field], index).unwrap_err();
+            assert!(refusal.contains("would compare the time n as text") && refusal.contains(cause), "{refusal}");
+        }
     }
     for field in ["datetime({})", "t.nullable(t.time())", "t.nullable(t.decimal(2))", "t.string()"] {
         assert_eq!(warnings(&[field, field], NAMED), Ok(String::new()), "{field}");

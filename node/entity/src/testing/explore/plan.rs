@@ -58,7 +58,6 @@ impl Plan {
     /// A search over all kinds of a registry, or over one entity of the kind `alone`.
     pub fn new(registry: Registry, alone: Option<&str>) -> Result<Self, String> {
         registry.check_complete().map_err(|error| error.to_string())?;
-        crate::testing::warnings::print(&registry);
         let (mut commands, mut declared) = (Vec::new(), BTreeSet::new());
         for kind in registry.iter().filter(|kind| !kind.is_replicated() && alone.is_none_or(|one| one == kind.name())) {
             let description: Value = serde_json::from_slice(kind.description()).unwrap_or_default();

@@ -53,7 +53,6 @@ impl World {
     #[track_caller]
     pub fn new(kinds: Registry) -> Self {
         or_panic(kinds.check_complete());
-        super::warnings::print(&kinds);
         Self::of(Network::new(Rules::new(kinds), start()))
     }
 

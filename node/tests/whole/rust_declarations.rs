@@ -1,27 +1,13 @@
-//! Nodes and the test kit warn of declarations in Rust that do less than they seem to.
+//! A declaration in Rust does what it seems to, or is refused.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::process::Command;
-use std::sync::Arc;
 
-use berth_node::disk::SimulatedDisk;
 use berth_node::entity::testing::Scenario;
 use berth_node::entity::{Context, Decimal, Decision, Entity, Index, Registry, Timestamp};
-use berth_shared::seam::Seams;
-use berth_testkit::Warnings;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-
-use crate::support;
-
-const EXPECTED: [&str; 4] = [
-    "command invite of kind member takes any text at '/address'",
-    "archived of kind member may be left out",
-    "fee of kind member is a rust_decimal",
-    "standing of kind member has variants with fields",
-];
 
 struct Member;
 
@@ -33,6 +19,9 @@ struct Profile {
     /// It has the schema of `rust_decimal::Decimal`.
     #[schemars(regex(pattern = r"^-?\d+(\.\d+)?$"))]
     fee: String,
+    /// It has the schema of `chrono::NaiveDateTime`.
+    #[schemars(extend("format" = "partial-date-time"))]
+    joined: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     standing: Option<Standing>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -62,8 +51,7 @@ enum Edit {
 
 impl Entity for Member {
     const KIND: &'static str = "member";
-    const INDEXES: &'static [Index] =
-        &[Index::on(&["archived", "fee", "standing"]), Index::on(&["credit", "tags[]", "labels.team"])];
+    const INDEXES: &'static [Index] = &[Index::on(&["credit", "tags[]", "labels.team"])];
     type State = Profile;
     type Command = Edit;
     type Event = Edit;
@@ -77,29 +65,30 @@ impl Entity for Member {
     fn evolve(_: &mut Profile, _: &Edit) {}
 }
 
-fn assert_expected(lines: &[String]) {
-    assert_eq!(lines.len(), EXPECTED.len(), "{lines:#?}");
-    assert!(lines.iter().zip(EXPECTED).all(|(line, part)| line.contains(part)), "{lines:#?}");
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_node_warns_and_starts() {
-    let (warnings, kinds) = (Warnings::of("app::definitions"), Registry::all_examples().add(Member).unwrap());
-    let node =
-        support::start_with(kinds, support::config(), Arc::new(SimulatedDisk::new()), &Seams::simulated(1)).await;
-    assert_expected(&warnings.take());
-    node.shutdown().await.unwrap();
-}
-
 #[test]
-fn scenarios_pass_despite_warnings() {
-    for address in ["ann@example.com", "nobody"] {
-        let _ = Scenario::new(Member).when("invite", json!({ "address": address }));
+fn an_index_with_wrong_answers_is_refused() {
+    let kinds = Registry::new().add(Member).unwrap();
+    for (field, cause) in [
+        ("archived", "may be left out"),
+        ("fee", "is a rust_decimal"),
+        ("joined", "is a local time"),
+        ("standing", "has variants with fields"),
+    ] {
+        let Err(error) = kinds.clone().add_index("member", vec![field.to_owned()], Vec::new()) else {
+            panic!("{field}")
+        };
+        assert!(error.to_string().contains(&format!("the field {field:?} {cause}")), "{error}");
     }
 }
 
+fn refusal(command: &str, body: &str) -> Option<String> {
+    let kinds = Registry::new().add(Member).unwrap();
+    kinds.get("member").unwrap().decode(command, body.as_bytes()).err().map(|error| error.to_string())
+}
+
 #[test]
-fn passing_scenarios_print_each_warning_once() {
-    let ran = Command::new(std::env::current_exe().unwrap()).arg("scenarios_pass_despite_warnings").output().unwrap();
-    assert_expected(&String::from_utf8_lossy(&ran.stderr).lines().map(str::to_owned).collect::<Vec<_>>());
+fn a_format_is_checked_although_its_type_takes_any_text() {
+    let valid = json!({ "address": "ann@example.com", "until": "2030-01-01T12:00:00+02:00" });
+    Scenario::new(Member).when("invite", valid).then_accepted();
+    assert!(refusal("invite", r#"{"address":"nobody"}"#).is_some_and(|text| text.contains("/address")));
 }
