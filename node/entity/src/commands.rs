@@ -24,7 +24,6 @@ const SURVEYED_BYTES_MAX: usize = 32 * 1024 * 1024;
 pub(super) struct Rules {
     pub(super) kind: &'static str,
     pub(super) internal: &'static [&'static str],
-    pub(super) refuses_altered_numbers: bool,
 }
 
 /// The parser for commands of the type `C`.
@@ -92,8 +91,9 @@ impl<C: DeserializeOwned + Send + Sync + 'static> Commands<C> {
             let reads = |json: &str| matches!(self.read(command, json), Ok(Ok(_)));
             check_parsed(schema, respelled.as_deref().unwrap_or(arguments), &reads)?;
         }
-        if self.rules.refuses_altered_numbers
-            && let Some(pointer) = numbers::altered(arguments)
+        // An internal command may bring the result of a call, which nobody could send again in another form.
+        if !self.rules.internal.contains(&command)
+            && let Some(pointer) = numbers::altered(arguments, &schema.schema)
         {
             let detail = "the number has more digits than are kept; send it as a string";
             let violations = vec![Violation::new(&pointer, detail.to_owned())];

@@ -179,10 +179,6 @@ pub trait Entity: Send + Sync + 'static {
     /// children are deleted or erased with their parent.
     const KIND: &'static str;
 
-    /// True if commands are refused with a number that would change when stored, because it has more digits than a double holds.
-    /// For kinds that store any JSON as `serde_json::Value`; typed fields define their own range.
-    const REFUSES_ALTERED_NUMBERS: bool = false;
-
     /// Version of [`State`](Self::State) and [`evolve`](Self::evolve). Raise it when a release changes what a past event means for
     /// the state, or changes [`due`](Self::due) or [`expires_at`](Self::expires_at).
     /// States that are stored with another version are ignored, their entities are folded anew from all events, and

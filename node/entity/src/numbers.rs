@@ -1,5 +1,9 @@
 //! Finds numbers in valid JSON text that would change when stored, because no 64-bit integer or double represents them. Pure.
 
+use serde_json::Value;
+
+use berth_types::schema::Forms;
+
 use super::json::push_segment;
 
 /// A step on the path to a value.
@@ -9,8 +13,8 @@ enum Step<'a> {
     Item(usize),
 }
 
-/// Returns a JSON Pointer (RFC 6901) to the first such number.
-pub(super) fn altered(json: &str) -> Option<String> {
+/// Returns a JSON Pointer (RFC 6901) to the first such number, except where the schema has a type, which defines its own range.
+pub(super) fn altered(json: &str, schema: &Value) -> Option<String> {
     let mut way: Vec<Step<'_>> = Vec::new();
     let mut is_name = false;
     let mut at = 0;
@@ -36,7 +40,7 @@ pub(super) fn altered(json: &str) -> Option<String> {
                 let rest = &json[start..];
                 let length = rest.find(|sign| !matches!(sign, '0'..='9' | '.' | 'e' | 'E' | '+' | '-'));
                 at = start + length.unwrap_or(rest.len());
-                if !is_kept(&json[start..at]) {
+                if !is_kept(&json[start..at]) && !is_typed(schema, &way) {
                     return Some(pointer(&way));
                 }
             }
@@ -61,6 +65,14 @@ fn end_of_string(json: &str, mut at: usize) -> usize {
         }
     }
     at.min(json.len())
+}
+
+fn is_typed(schema: &Value, way: &[Step<'_>]) -> bool {
+    let forms = way.iter().fold(Forms::new(schema), |forms, step| match step {
+        Step::Member(name) => forms.member(&serde_json::from_str::<String>(name).unwrap_or_default()),
+        Step::Item(_) => forms.items(),
+    });
+    !forms.is_empty() && !forms.is_free_form()
 }
 
 fn pointer(way: &[Step<'_>]) -> String {
@@ -180,9 +192,9 @@ mod tests {
             (format!("[{{}},\"a\",{LONG}]"), "/2"),
             (LONG.to_owned(), ""),
         ] {
-            assert_eq!(altered(&json).as_deref(), Some(place), "{json}");
+            assert_eq!(altered(&json, &true.into()).as_deref(), Some(place), "{json}");
         }
-        assert_eq!(altered(&format!("{{\"{LONG}\":\"{LONG}\",\"b\":[1.5,-2]}}")), None);
+        assert_eq!(altered(&format!("{{\"{LONG}\":\"{LONG}\",\"b\":[1.5,-2]}}"), &true.into()), None);
     }
 
     proptest! {

@@ -44,7 +44,7 @@ pub(super) struct Erased<E: Entity> {
 
 impl<E: Entity> Erased<E> {
     pub(super) fn new(entity: E, known: &super::Registry) -> Result<Self, describe::Error> {
-        let rules = Rules { kind: E::KIND, internal: E::INTERNAL, refuses_altered_numbers: E::REFUSES_ALTERED_NUMBERS };
+        let rules = Rules { kind: E::KIND, internal: E::INTERNAL };
         let (description, commands) = describe::entity::<E>(rules)?;
         let declared = Declared {
             rules: E::ACCESS,

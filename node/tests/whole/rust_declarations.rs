@@ -47,6 +47,10 @@ enum Edit {
         until: Option<Timestamp>,
         from: Option<std::net::Ipv4Addr>,
     },
+    Rate {
+        score: f64,
+        details: Vec<serde_json::Value>,
+    },
 }
 
 impl Entity for Member {
@@ -91,4 +95,12 @@ fn a_format_is_checked_although_its_type_takes_any_text() {
     let valid = json!({ "address": "ann@example.com", "until": "2030-01-01T12:00:00+02:00" });
     Scenario::new(Member).when("invite", valid).then_accepted();
     assert!(refusal("invite", r#"{"address":"nobody"}"#).is_some_and(|text| text.contains("/address")));
+}
+
+#[test]
+fn a_long_number_is_refused_where_it_has_no_type() {
+    const LONG: &str = "1234567890123456.78";
+    assert_eq!(refusal("rate", &format!(r#"{{"score":{LONG},"details":[1.5]}}"#)), None);
+    let refused = refusal("rate", &format!(r#"{{"score":{LONG},"details":[{{"id":{LONG}}}]}}"#));
+    assert!(refused.is_some_and(|text| text.contains("/details/0/id")));
 }

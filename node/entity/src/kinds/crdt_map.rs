@@ -33,7 +33,6 @@ pub enum Command {
 
 impl Replicated for CrdtMap {
     const KIND: &'static str = "crdt-map";
-    const REFUSES_ALTERED_NUMBERS: bool = true;
     const RETENTION: Retention = Retention::Last(1_000);
     type View = View;
     type Command = Command;

@@ -77,7 +77,6 @@ impl Entity for Document {
     const KIND: &'static str = "document";
     const IS_BUILT_IN: bool = true;
     const REJECTIONS: &'static [&'static str] = Refusal::CODES;
-    const REFUSES_ALTERED_NUMBERS: bool = true;
     type State = Value;
     type Command = Command;
     type Event = Event;

@@ -81,7 +81,6 @@ impl Entity for Topic {
     const KIND: &'static str = "topic";
     const IS_BUILT_IN: bool = true;
     const REJECTIONS: &'static [&'static str] = Refusal::CODES;
-    const REFUSES_ALTERED_NUMBERS: bool = true;
     const INTERNAL: &'static [&'static str] = &["subscribe", "unsubscribe", "forward", "delivered"];
     type State = State;
     type Command = Command;

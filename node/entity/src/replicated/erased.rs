@@ -28,7 +28,7 @@ pub(crate) struct Erased<R: Replicated> {
 
 impl<R: Replicated> Erased<R> {
     pub(crate) fn new(kind: R) -> Result<Self, describe::Error> {
-        let rules = Rules { kind: R::KIND, internal: R::INTERNAL, refuses_altered_numbers: R::REFUSES_ALTERED_NUMBERS };
+        let rules = Rules { kind: R::KIND, internal: R::INTERNAL };
         let (description, commands) = describe::replicated::<R>(rules)?;
         Ok(Self { kind, initial: State::of_replicated(replicated::State::default()), description, commands })
     }

@@ -78,9 +78,6 @@ pub trait Replicated: Send + Sync + 'static {
     /// replicated one, so choose a new name.
     const KIND: &'static str;
 
-    /// As [`Entity::REFUSES_ALTERED_NUMBERS`](crate::Entity::REFUSES_ALTERED_NUMBERS).
-    const REFUSES_ALTERED_NUMBERS: bool = false;
-
     /// Version of [`view`](Self::view). Raise it when a release changes the view of the same fields, so that indexes are built anew.
     const VIEW_VERSION: u32 = 0;
 

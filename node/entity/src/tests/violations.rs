@@ -250,7 +250,7 @@ fn types_that_enforce_their_schema_are_trusted() {
 }
 
 fn stricter_than_types<E: Entity>(_: E) -> Vec<(String, bool)> {
-    let rules = crate::commands::Rules { kind: E::KIND, internal: E::INTERNAL, refuses_altered_numbers: false };
+    let rules = crate::commands::Rules { kind: E::KIND, internal: E::INTERNAL };
     let (_, commands) = crate::describe::entity::<E>(rules).unwrap();
     commands.schemas.into_iter().map(|(name, body)| (name, body.is_stricter_than_types)).collect()
 }
@@ -295,7 +295,7 @@ fn untagged_trees_are_refused_before_parsing() {
     let schema =
         json!({ "properties": schema["oneOf"][0]["properties"]["plant"]["properties"], "$defs": schema["$defs"] });
     let schemas = vec![("plant".to_owned(), crate::violations::BodySchema::new(&schema, &|_| None).unwrap())];
-    let rules = crate::commands::Rules { kind: "garden", internal: &[], refuses_altered_numbers: false };
+    let rules = crate::commands::Rules { kind: "garden", internal: &[] };
     let commands = crate::commands::Commands::<Planting>::new(rules, schemas);
     let tree = |text| (0..12).fold(json!({ "text": text }), |inner, _| json!({ "inner": inner, "width": 1 }));
     let (good, bad) = (tree(json!("a:b")), tree(json!(null)));
