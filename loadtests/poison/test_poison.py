@@ -238,7 +238,7 @@ def test_a_shared_process_stays_and_forgives_a_late_decision(start_cluster):
     cluster.command("trap", "ann", "wait", {"millis": 0})
 
 
-def test_panic_abort_is_announced_and_named(start_cluster, programs, tmp_path):
+def test_a_program_that_aborts_on_panics_does_not_start(programs: str, tmp_path: Path) -> None:
     """Only the last crate is compiled with the setting, which takes seconds, and leaves the node to find it out at run time."""
     libraries = Path(programs, "build")
     node_library = max(libraries.glob("berth-node/*/out/libberth_node-*.rlib"), key=lambda path: path.stat().st_mtime)
@@ -246,13 +246,7 @@ def test_panic_abort_is_announced_and_named(start_cluster, programs, tmp_path):
     options += [f"-Ldependency={folder}" for folder in libraries.glob("*/*/out")]
     subprocess.run(["rustc", Path(__file__).with_name("aborting.rs"), "-o", tmp_path / "aborting", *options], check=True)
 
-    cluster = start_cluster(nodes=1, shards=1, node_program=str(tmp_path / "aborting"))
-    (node,) = cluster.nodes
-    cluster.command("tally", "a", "add", {})
-    assert any("WARN" in line and "built with panic = " in line for line in node.log_since_start())
-
-    node.doom()
-    send_once(cluster, "tally/a/reset")
-    log = revive(cluster)
-    assert_named(log, "tally", "a", "reset")
-    assert "panic = " in log.rpartition("a command has aborted")[2]
+    settings = environment({"BERTH_DATA_DIR": str(tmp_path / "data")})
+    done = subprocess.run([tmp_path / "aborting"], env=settings, text=True, capture_output=True, timeout=60)
+    assert done.returncode == 1 and 'Set panic = "unwind"' in done.stdout + done.stderr, done
+    assert not (tmp_path / "data").exists()

@@ -15,6 +15,11 @@ use crate::{journal, raft, recovery, replica_files, store};
 pub enum Error {
     #[error(transparent)]
     Identity(#[from] identity::Error),
+    #[error(
+        "this program is built with panic = \"abort\", so a panic in a kind would end the process, and so would a correct command \
+         that uses run, read or query. Set panic = \"unwind\" in the profile in Cargo.toml"
+    )]
+    PanicsAbort,
     #[error("endpoints.{name} cannot be used: {cause}")]
     Endpoint { name: String, cause: String },
     #[error(transparent)]

@@ -23,7 +23,7 @@ use crate::disk::DirectoryDisk;
 use crate::entity::Registry;
 use crate::entity::registry;
 use crate::entity::script::{Modules, Options};
-use crate::penalties::{aborting, watchdog};
+use crate::penalties::watchdog;
 use crate::rehearse::{self, Release, Scripts, Verdict};
 use crate::running::{Running, Stop};
 use crate::threads::Threads;
@@ -192,10 +192,10 @@ fn run(arguments: &Arguments, kinds: impl FnOnce(Option<&Path>) -> anyhow::Resul
         members.iter().try_for_each(|member| config::address("--members", member, 1))?;
         config.cluster.init = Some(members.clone());
     }
-    let panics_abort = berth_node_crash::panics_abort();
+    anyhow::ensure!(!berth_node_crash::panics_abort(), crate::error::Error::PanicsAbort);
     let threads = Threads::start(config.consensus_threads).context("cannot start threads")?;
     let seams = threads.seams(Seams::system_with_dns(config.dns_servers()));
-    threads.run(serve(config, file, registry, panics_abort, seams))
+    threads.run(serve(config, file, registry, seams))
 }
 
 /// Environment variable of `data_dir`.
@@ -213,17 +213,8 @@ fn data_dir(configured: &Path, variable: Option<OsString>) -> PathBuf {
     whole
 }
 
-async fn serve(
-    mut config: Config,
-    file: Option<PathBuf>,
-    registry: Registry,
-    panics_abort: bool,
-    seams: Seams,
-) -> anyhow::Result<()> {
+async fn serve(mut config: Config, file: Option<PathBuf>, registry: Registry, seams: Seams) -> anyhow::Result<()> {
     let telemetry = telemetry::init(&config.telemetry, "berth-node", config.address(), &seams).await?;
-    if panics_abort {
-        aborting::announce();
-    }
     open_files::raise();
     // A `berth verify` that was killed with this container has left its copy on the node's disk.
     temporary::remove_abandoned_copies();

@@ -96,7 +96,7 @@ pub fn start(
     tracing: Tracing,
 ) -> BoxFuture<'static, Result<Handle, Error>> {
     if cfg!(panic = "abort") {
-        crate::penalties::aborting::announce();
+        return Box::pin(std::future::ready(Err(Error::PanicsAbort)));
     }
     let disk = config.store.limits().impose_on(disk);
     Box::pin(begin(config, registry, disk, membership, seams, tracing))

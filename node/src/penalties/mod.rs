@@ -12,7 +12,6 @@
 //! Safety never depends on any of this, so none of it goes through consensus. A simulation has no watchdog, because its decisions
 //! take no time.
 
-pub(crate) mod aborting;
 mod build;
 pub(crate) mod keeper;
 mod ledger;

@@ -17,7 +17,7 @@ use super::keeper::Keeper;
 use super::ledger::Offence;
 use super::messenger::Messenger;
 use super::runs::{Age, INTERVAL};
-use super::{Hold, Request, aborting};
+use super::{Hold, Request};
 use crate::entity::slots::{self, NO_COMMAND, Slot, Subject};
 use crate::fatal;
 use crate::lifecycle::standing::Standing;
@@ -246,16 +246,15 @@ fn log_slow(Subject { node, entity, command }: &Subject) {
 /// Unlike Berth's other lines, these name the id, because nobody could find the cause without it.
 fn log(Subject { node, entity, command }: &Subject, cause: Cause) {
     let (kind, id) = entity.split_once('/').unwrap_or_default();
-    let setting = if cause == Cause::Abort { aborting::explanation() } else { "" };
     if *node == NO_COMMAND {
         tracing::error!(
             kind,
             id,
             "a kind's code {cause} while it read stored events or states. That strikes every replica, so release code that can \
-             read them{setting}"
+             read them"
         );
     } else {
-        tracing::error!(kind, id, command, "a command {cause}, so it is refused on that entity for an hour{setting}");
+        tracing::error!(kind, id, command, "a command {cause}, so it is refused on that entity for an hour");
     }
 }
 
