@@ -56,6 +56,12 @@ async fn moved_times_need_consent() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn removing_a_guarded_kind_needs_consent() {
+    let shop = serving(order("", "deletable: () => false")).await;
+    assert_eq!(consents(&shop, json!({ "modules": {}, "remove": ["order"] })).await, ["order/deletable"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_a_first_expiry_needs_consent() {
     let shop = serving(order("", "")).await;
     assert_eq!(consents(&shop, order("", "expiresAt: () => 7e12")).await, ["order/expiry"]);

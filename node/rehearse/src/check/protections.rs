@@ -11,9 +11,12 @@ pub const DELETABLE: &str = "deletable";
 
 /// Each loss with its subject for `--accept`, and its sentence.
 pub(super) fn lost(before: &Outline, after: &Outline) -> Vec<(String, String)> {
-    // A removed kind grants nothing, not even to the roles that everybody has.
+    // A removed kind grants nothing, not even to the roles that everybody has. But its guard no longer runs.
     if after.is_removed() {
-        return Vec::new();
+        let text =
+            "without the kind's `deletable`, the entities that it protects could be removed, also with their parents";
+        let loses_guard = !before.is_removed() && before.has_had_guard();
+        return Vec::from_iter(loses_guard.then(|| (DELETABLE.to_owned(), text.to_owned())));
     }
 
     let has_shown_past = before.has_readers() && !before.hides_past;
