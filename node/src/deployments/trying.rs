@@ -122,6 +122,10 @@ impl Search {
         ) {
             return Ok(());
         }
+        // The serving guard cannot judge such a state, and repairing its migration weakens nothing.
+        if self.question == Question::Guard && is_left_behind {
+            return Ok(());
+        }
 
         // The scripts run as slow work, which leaves a worker to commands.
         let (search, shard, entity) = (self.clone(), shard.clone(), key.clone());

@@ -89,6 +89,14 @@ async fn weaker_guards_need_consent() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_repaired_migration_weakens_no_guard() {
+    let release = |more: &str| order("", &format!("deletable: () => true, {more}"));
+    let shop = serving(release("")).await;
+    shop.deploy(accepting(release("stateVersion: 1, migrate: (old) => old.no.such"), "order/migrate")).await;
+    assert_eq!(consents(&shop, release("stateVersion: 1, migrate: (old) => old")).await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_forgotten_field_needs_consent() {
     let phone = "phone: t.optional(t.string())";
     let forgetting = order(phone, "stateVersion: 1, migrate: ({ profile: { n } }) => ({ profile: { n } })");
