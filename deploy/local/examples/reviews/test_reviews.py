@@ -22,7 +22,8 @@ def berth_args(tmp_path):
         server = uvicorn.Server(uvicorn.Config(moderation.app, log_level="warning"))
         serving = threading.Thread(target=server.run, args=([listener],))
         config = tmp_path / "berth.toml"
-        config.write_text(f'[node.endpoints.moderation]\nurl = "http://127.0.0.1:{listener.getsockname()[1]}"\nkey_header = "idempotency-key"\n')
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+        config.write_text(f'[node.endpoints.moderation]\nurl = "{url}"\nkey_header = "idempotency-key"\n')
         serving.start()
         yield ["--config", str(config)]
         server.should_exit = True

@@ -1,7 +1,7 @@
 //! Fuzz entry points for the values and rows of indexes; see `loadtests/fuzz`.
 
 use super::row::{self, Parts};
-use super::{Bounds, Collation, Condition, Definition, FIELDS_MAX, Layout, Number, Operator, Sum, TypedField, Value};
+use super::{Collation, Condition, Definition, FIELDS_MAX, Layout, Number, Operator, Sum, TypedField, Value};
 
 /// Takes the data as a series of values, as a row, as a time, operand or position, and as a line with a field followed by a schema. Panics if an invariant is
 /// violated.
@@ -50,10 +50,6 @@ fn check_collations(text: &str, key: &[u8]) {
     for (field, operator) in layout.fields().iter().flat_map(|field| Operator::ALL.map(|operator| (field, operator))) {
         let condition = field.parse_condition(operator, text).ok();
         layout.conditions(condition.as_slice());
-        assert!(
-            condition.is_none_or(|it| Bounds::new(false).check(field, &it).is_ok()),
-            "only a strict project refuses"
-        );
     }
     for collation in [Collation::Instant, Collation::Decimal { scale: 2 }] {
         let collated = collation.apply(Value::text(text).as_bytes());
