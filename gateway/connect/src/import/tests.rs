@@ -425,7 +425,7 @@ async fn a_deleted_ledger_frees_its_name() {
 #[tokio::test]
 async fn a_file_without_commands_is_no_success() {
     assert_fails(Model::default().run("", STOP).await, "has no records");
-    assert_fails(Model::default().run_with("a,1", "select(.typo)", STOP).await.unwrap(), "--jq gives a command");
+    assert_fails(Model::default().run_with("a,1", "select(.typo?)", STOP).await.unwrap(), "--jq gives a command");
 }
 
 #[tokio::test]
