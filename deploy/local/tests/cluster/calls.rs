@@ -47,7 +47,11 @@ impl Chats {
         (config.archive.url, config.archive.restore) = (Some(archive.display().to_string()), Some(Restore::Latest));
         config.archive.forced_watch_max = Some(std::time::Duration::ZERO);
         (config.advertise, config.cluster.shards) = (Some(NODE.to_owned()), Some(2));
-        let endpoint = |address| EndpointConfig { url: format!("http://{address}/v1"), ..EndpointConfig::default() };
+        let endpoint = |address| EndpointConfig {
+            url: format!("http://{address}/v1"),
+            key_header: Some("idempotency-key".to_owned()),
+            ..EndpointConfig::default()
+        };
         config.endpoints.extend(model.map(|address| ("model".to_owned(), endpoint(address))));
         let kinds = Registry::new().add(chat::Chat::default()).unwrap();
         let node = start_node(config, kinds, Arc::new(SimulatedDisk::new()), &seams).await.unwrap();

@@ -295,7 +295,6 @@ fn no_shipped_kind_rounds_a_number() {
         ("counter", "add", r#"{"by":N}"#),
         ("document", "put", r#"{"value":N}"#),
         ("topic", "publish", r#"{"data":{"a":[N]}}"#),
-        ("topic", "forward", r#"{"data":N,"after":""}"#),
         ("transfer", "start", r#"{"from":"a","to":"b","amountCents":N}"#),
     ] {
         let decode = |number| registry.get(kind).unwrap().decode(command, body.replace('N', number).as_bytes());

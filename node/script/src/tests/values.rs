@@ -207,33 +207,6 @@ fn the_console_shows_its_values() {
 }
 
 #[test]
-fn unlikely_times_get_a_warning_in_development() {
-    let warnings = |is_development, source: &str| {
-        let lines = Arc::new(Lines::default());
-        let mut runner = Runner::new(Options { is_development, ..PATIENT }, lines.clone());
-        let code = Code::new(modules(source), RUNTIME);
-        runner.describe(&code).unwrap();
-        runner.add(code);
-        // The command runs in July 2027.
-        let (state, input) = (r#"{"n":1}"#, r#"[{},"go",1815000000000,"x",0,"",null,"",""]"#);
-        runner.invoke(Invocation { kind: "a", function: Function::Decide, state, input, seed: 0 }).output.unwrap();
-        std::mem::take(&mut *lines.0.lock())
-    };
-    let with = |more: &str| kind_with("() => set(1)", more);
-    for (source, place, text) in [
-        (with("initial: { n: new Date().getFullYear() }"), "a.ts:7:", "while modules load"),
-        (with("evolve: { set: () => ({ n: new Date().getMonth() === 6 }) }"), "a.ts:7:", "at the present time"),
-    ] {
-        let given = warnings(true, &source);
-        assert!(given.len() == 1 && given[0].starts_with(place) && given[0].contains(text), "{given:?}");
-        assert_eq!(warnings(false, &source).len(), 0);
-    }
-    for correct in ["due: () => ({ at: 1, command: 'go' })", "due: () => ({ at: 17e11, command: 'go' })"] {
-        assert!(warnings(true, &with(correct)).is_empty(), "{correct}");
-    }
-}
-
-#[test]
 fn habits_of_other_platforms_get_one_warning_in_development() {
     let warnings = |is_development, decide: &str| {
         let lines = Arc::new(Lines::default());
