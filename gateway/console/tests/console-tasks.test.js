@@ -194,7 +194,7 @@ function withEntities() {
     const [entity, dialog] = [turnstile("interrupted"), page.getByRole("dialog")];
     await entity.execute("alarm");
     const response = await until("the call", () => alarms.pop());
-    await entity.delete();
+    await entity.delete({ force: true });
     response.end("{}");
     await visit(["entities", "turnstile", "interrupted"]);
     await button(page, "Undelete…").click();
