@@ -1,6 +1,6 @@
 // The module "berth/advice": warns in development about habits from other platforms, which would otherwise fail silently.
 
-import { native, parse, placeOf, warn } from "berth/shared";
+import { native, parse, warn } from "berth/shared";
 
 /** @type {string | null} The stack of the last call of `reject` in the running decision. */
 let rejectedAt = null;

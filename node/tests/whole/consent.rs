@@ -211,7 +211,7 @@ async fn a_returning_kind_is_asked_about_everything() {
     let shop = Shop::start(|_| {}).await;
     shop.deploy(slip(&guarded)).await;
     store_slip(&shop).await;
-    shop.deploy(json!({ "modules": {}, "remove": ["slip"] })).await;
+    shop.deploy(json!({ "modules": {}, "remove": ["slip"], "accept": ["slip/deletable"] })).await;
 
     for (more, expected) in [
         (format!("{guarded}, access: [allow.run(['set'], 'anyone')]"), &["slip/run/set/anyone"][..]),
