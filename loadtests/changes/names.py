@@ -161,7 +161,7 @@ class Course:
 
     def check_index(self, kind: str) -> None:
         def query(field: str) -> Answer:
-            return self.world.as_user(f"{kind}?where={field}:eq:{self.values[kind, 'state-field']}")
+            return self.world.as_user(f"{kind}?where={field}:eq:{self.values[kind, 'state-field']}&partial=true")
 
         if self.release != "first":
             assert query("best").status == 400
@@ -186,7 +186,7 @@ class Course:
             until(f"{kind}/{sort} has only recent events", lambda: len(self.world.history(kind, sort)) < 24)
 
     def times_of(self, kind: str) -> dict[str, str]:
-        rows = self.world.as_user(f"{kind}?order=@updated").json()["entities"]
+        rows = self.world.as_user(f"{kind}?order=@updated&partial=true").json()["entities"]
         return {row["id"]: row["fields"]["@updated"] for row in rows if row["id"] in PLACES}
 
     def draw(self, place: Place) -> int | str:

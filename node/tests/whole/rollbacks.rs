@@ -280,7 +280,8 @@ async fn a_removed_guard_still_protects_pending_calls() {
         assert_eq!(shop.run(&format!("order.locker/{id}/1/put"), json!({ "n": n })).await.status, 200);
     }
     for is_dry in [true, false] {
-        let changes = shop.deploy(with(order("", ""), "dryRun", json!(is_dry))).await;
+        let first = accepting(order("", ""), "order.locker/deletable");
+        let changes = shop.deploy(with(first, "dryRun", json!(is_dry))).await;
         assert!(changes.contains("a pending result or message for order.locker/paying/1 may be parked"), "{changes}");
     }
     shop.deploy(order(COUPON, "")).await;
