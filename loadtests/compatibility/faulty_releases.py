@@ -23,7 +23,8 @@ MISTAKES = {
     "removed-event": ({"history"}, "order/declined"),
     "rounding": ({"state", "index"}, "order/paid"),
     "new-timer": ({"timer"}, "customer/bob"),
-    "message-body": ({"message"}, "order/broken"),
+    # The faulty kinds have no guard, which the check of states notices.
+    "message-body": ({"message", "state"}, "order/broken"),
     "shown-secret": ({"access"}, "customer/bob"),
 }
 ORDERS = {"paid": "paid", "declined": "unpaid", "broken": "refunding"}
