@@ -228,7 +228,8 @@ function writeOutput(kind, state, input, decider, copy, decision, hasNewerFields
   const keepsState = events.length === 0 && decision.delete !== true && decision.erase !== true;
   // Deployments of release 0.7.0 may do that, except in development.
   if (keepsState && (native.isGuarded || isDevelopment) && isChanged(state, copy)) {
-    const remedy = "return an event and change the state in evolve, or work on a copy, as with toSorted or structuredClone";
+    const remedy =
+      "return an event and change the state in evolve, or work on a copy, as with toSorted or structuredClone";
     throw new Mistake(`decide.${input[1]} has changed its state and returned no event; ${remedy}`, decider);
   }
   const head = { types: /** @type {string[]} */ ([]), reply, messages, calls, delete: decision.delete };
