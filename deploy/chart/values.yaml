@@ -165,7 +165,7 @@ kinds:
 feed:
   # The kinds in the feed, such as [cart, account], or ["*"] for all. Without any, the feed is off, and so are consumer groups and imports.
   kinds: []
-  # Retention spares events that are younger than this, so that live readers get them all. Without a value, 1h.
+  # Retention spares events that are younger than this, for readers without a consumer group. Without a value, 1h.
   keep: ""
 
 # Indexes for queries and totals, such as [{kind: cart, on: [status, "@updated"], with: [totalCents]}]: see shared/manual/build/queries.md.

@@ -34,6 +34,7 @@ use crate::lifecycle::announce::{self, Announcer};
 use crate::lifecycle::comparing::Comparison;
 use crate::lifecycle::{drain, given_away, giving_way, readiness, regions};
 use crate::maintenance::backfill::Backfill;
+use crate::maintenance::cursors::CursorSurvey;
 use crate::maintenance::forgetting::Forgetting;
 use crate::maintenance::{
     compaction, consumers, incarnations, recounting, renewal, retention, rewrites, system_shard, version,
@@ -139,7 +140,13 @@ pub(super) fn as_host(node: &Node, context: &NodeContext, archives: &Archives) -
     compact(node, context);
     renew_states(node, context);
     let (driver, interval) = (&context.driver, node.config.store.forced_trim_interval);
-    node.while_running(retention::run(driver.clone(), shard_table.clone(), interval, seams.clone()));
+    let cursors = CursorSurvey {
+        program: node.program.clone(),
+        shard_table: shard_table.clone(),
+        gatherer: context.gatherer.clone(),
+        committed: context.versions.committed.clone(),
+    };
+    node.while_running(retention::run(driver.clone(), shard_table.clone(), cursors, interval, seams.clone()));
     node.while_running(recounting::run(driver.clone(), shard_table.clone(), seams.clone()));
     maintain_derived(node, context);
     node.while_running(omitted_rows::watch(&context.standing.notices, shard_table.clone(), seams.clone()));

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+
 use berth_shared::ids::NodeId;
 use berth_shared::protocol::peer::{Class, Role};
 use berth_shared::protocol::status::{self, Parts, Source, Status};
@@ -43,6 +45,16 @@ impl Gatherer {
         let own = Status { report: Some(self.reporter.report()), ..Status::default() };
         let ways = self.ways(&own, time, is_asked);
         status::collect_reports(&ways).await
+    }
+
+    /// Asks all other members for these parts. The status of one that does not answer within `time` is empty.
+    pub(crate) async fn ask_others(&self, parts: Parts, time: Duration) -> Vec<Status> {
+        let own = Status { report: Some(self.reporter.report()), ..Status::default() };
+        let mut ways = self.ways(&own, time, |_| true);
+        ways.retain(|way| way.own.is_none());
+
+        let asked: Vec<_> = ways.iter().map(|way| way.status(parts)).collect();
+        join_all(asked).await
     }
 
     /// The ways to this node and to the selected members, ascending by id.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::key::EntityKey;
+use berth_shared::part::Part;
 use berth_shared::seam::Seams;
 use berth_shared::telemetry;
 
@@ -31,10 +32,12 @@ pub(crate) async fn run(registry: Arc<Registry>, shard_table: Arc<ShardTable>, p
         seams.spawner.sleep(INTERVAL).await;
         let mut greatest = Duration::ZERO;
         for hosted in shard_table.all() {
-            match greatest_lag(&hosted.reader, &seams).await {
-                Ok(lag) => greatest = greatest.max(lag),
-                // The next owner measures these groups.
-                Err(reader::Error::NotOwner) => {}
+            let measure = |group: &State| {
+                greatest = greatest.max(group.lag(Timestamp::from_micros(seams.clock.wall_micros())));
+            };
+            match visit_groups(&hosted.reader, hosted.shard.part(), &seams, measure).await {
+                // After `NotOwner`, the next owner measures these groups.
+                Ok(()) | Err(reader::Error::NotOwner) => {}
                 Err(error) => tracing::info!(shard = %hosted.shard.id(), %error, "cannot measure consumer groups"),
             }
         }
@@ -42,26 +45,34 @@ pub(crate) async fn run(registry: Arc<Registry>, shard_table: Arc<ShardTable>, p
     }
 }
 
-/// The greatest lag of the groups in one shard; zero if this node does not own it.
-async fn greatest_lag(reader: &Reader, seams: &Seams) -> Result<Duration, reader::Error> {
-    let (mut greatest, mut after) = (Duration::ZERO, String::new());
+/// Passes the state of each group in one part of a shard to `visit`. Fails unless this node owns that part.
+pub(super) async fn visit_groups(
+    reader: &Reader,
+    part: Part,
+    seams: &Seams,
+    mut visit: impl FnMut(&State),
+) -> Result<(), reader::Error> {
+    let mut after = String::new();
     loop {
         let span = Span { kind: Consumer::KIND.to_owned(), prefix: String::new() };
         let wanted = ListFilter { span, after, limit: AT_ONCE };
-        let part =
-            listing::list(vec![(reader.clone(), reader.shard.part().id())], wanted, seams.clock.now() + INTERVAL)
-                .await?;
-        for key in part.entries.iter().filter_map(|entry| EntityKey::new(Consumer::KIND, &entry.id).ok()) {
+        let page = listing::list(vec![(reader.clone(), part.id())], wanted, seams.clock.now() + INTERVAL).await?;
+        if !page.not_owned.is_empty() {
+            return Err(reader::Error::NotOwner);
+        }
+
+        for key in page.entries.iter().filter_map(|entry| EntityKey::new(Consumer::KIND, &entry.id).ok()) {
             let json = match reader.read(&key).await {
                 Ok(read) => read.state,
                 Err(reader::Error::Deleted | reader::Error::Unreadable) => continue,
                 Err(error) => return Err(error),
             };
-            let now = Timestamp::from_micros(seams.clock.wall_micros());
-            let lag = serde_json::from_slice::<State>(&json).map(|state| state.lag(now));
-            greatest = greatest.max(lag.unwrap_or_default());
+            if let Ok(state) = serde_json::from_slice(&json) {
+                visit(&state);
+            }
         }
-        let Some(last) = part.more_after else { return Ok(greatest) };
+
+        let Some(last) = page.more_after else { return Ok(()) };
         after = last;
         seams.spawner.sleep(PAUSE).await;
     }

@@ -3,6 +3,7 @@
 pub(crate) mod backfill;
 pub(crate) mod compaction;
 pub(crate) mod consumers;
+pub(crate) mod cursors;
 pub(crate) mod forgetting;
 pub(crate) mod incarnations;
 pub(crate) mod recounting;

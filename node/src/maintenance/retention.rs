@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use berth_shared::seam::Seams;
 
+use super::cursors::CursorSurvey;
 use crate::shard::maintenance::driver::{Driver, Name, Queue};
 use crate::shard::maintenance::jobs::Trimming;
 use crate::shard::table::ShardTable;
@@ -12,10 +13,17 @@ use crate::shard::table::ShardTable;
 /// Interval between looks at all histories.
 const INTERVAL: Duration = Duration::from_secs(900);
 
-pub(crate) async fn run(driver: Driver, shard_table: Arc<ShardTable>, forced_interval: Option<Duration>, seams: Seams) {
+pub(crate) async fn run(
+    driver: Driver,
+    shard_table: Arc<ShardTable>,
+    cursors: CursorSurvey,
+    forced_interval: Option<Duration>,
+    seams: Seams,
+) {
     let mut queue = Queue::default();
     loop {
         queue.idle(forced_interval.unwrap_or(INTERVAL), &seams).await;
+        cursors.renew(forced_interval.unwrap_or(INTERVAL)).await;
         for hosted in shard_table.all() {
             let kinds: Vec<_> = hosted.shard.registry().iter().map(|kind| kind.name()).collect();
             for kind in kinds {

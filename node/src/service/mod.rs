@@ -65,6 +65,7 @@ use crate::entity::Registry;
 use crate::health::load::LoadReporter;
 use crate::health::overload;
 use crate::journal::Journal;
+use crate::maintenance::cursors;
 use crate::metrics::Metrics;
 use crate::raft::Groups;
 use crate::record::KeyOrigin;
@@ -347,8 +348,11 @@ impl Service {
     fn send_status(&self, parts: Parts, reply: Reply, encode: impl FnOnce(Status) -> Option<Bytes> + Send + 'static) {
         let mut status = (self.status)(parts);
         let capacity = parts.contains(Parts::CAPACITY).then(|| (self.capacity)());
+        let cursors =
+            parts.contains(Parts::CURSORS).then(|| cursors::owned(self.shard_table.clone(), self.seams.clone()));
         self.seams.spawner.spawn(async move {
             status.capacity = OptionFuture::from(capacity).await;
+            status.cursors = OptionFuture::from(cursors).await;
             match encode(status) {
                 Some(answer) => reply.send(answer),
                 None => tracing::error!("cannot encode the node's status"),

@@ -4,6 +4,7 @@ pub mod access;
 pub mod canonical;
 pub mod changes;
 pub mod feed;
+pub mod feed_cursor;
 pub mod idempotency_key;
 pub mod issuers;
 pub mod message;

@@ -98,7 +98,9 @@ pub fn query(data: &[u8]) {
 /// prefix precede a listing's cursor.
 pub fn cursor(data: &[u8]) {
     planning::cursor(data);
-    crate::forward::feed::cursor::fuzz(data);
+    // Tests cannot reach it from this crate, and run it in its own.
+    #[cfg(fuzzing)]
+    berth_shared::protocol::feed_cursor::fuzz(data);
     let Some((len, rest)) = data.split_first() else { return };
     let Some((prefix, rest)) = rest.split_at_checked(usize::from(*len)) else { return };
     let (Ok(prefix), Ok(text)) = (std::str::from_utf8(prefix), std::str::from_utf8(rest)) else { return };

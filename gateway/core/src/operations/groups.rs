@@ -14,6 +14,7 @@ use berth_shared::auth::{Grants, Role, Target};
 use berth_shared::key;
 use berth_shared::problem::Code;
 use berth_shared::protocol::feed::{Hashes, Selection, View};
+use berth_shared::protocol::feed_cursor::{self, Cursor, Filter};
 use berth_shared::protocol::message::{Consistency, Precondition, Response};
 use berth_shared::round_trip::TimeLimit;
 use serde_json::Value;
@@ -22,7 +23,6 @@ use tokio_util::sync::CancellationToken;
 use super::feed::may_replicate;
 use super::problem::Problem;
 use super::{BAD_NODE_RESPONSE, staleness};
-use crate::forward::feed::cursor::{self, Cursor, Filter};
 use crate::forward::feed::{Failure, FeedQuery, Patience, Reading, Start};
 use crate::forward::{Acting, Action, Command, Forward};
 use crate::nodes::Nodes;
@@ -167,7 +167,7 @@ fn check_coverage(body: &Value, cursors: Vec<Reported>, state: &Value) -> Result
     Ok(())
 }
 
-fn wrong_cursor(report: usize, error: cursor::Error) -> Problem {
+fn wrong_cursor(report: usize, error: feed_cursor::Error) -> Problem {
     Problem::invalid(format!("in /reports/{report}, {error}. No report was stored"))
 }
 

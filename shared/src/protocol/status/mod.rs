@@ -8,6 +8,7 @@
 //! the document in postcard's encoding, so [`ReplicaReport`] cannot gain fields.
 
 mod collector;
+mod cursors;
 pub mod previous_release;
 #[cfg(test)]
 mod tests;
@@ -28,6 +29,7 @@ use crate::views::region_view::RegionReport;
 use crate::views::report::{NodeReport, ReplicaReport};
 use crate::views::split_view::SplitReport;
 pub use collector::{Collected, Source, collect, collect_reports};
+pub use cursors::Cursors;
 
 /// The position of `Status` in [`Request`](super::message::Request).
 const GATEWAY_REQUEST: u8 = 48;
@@ -50,6 +52,7 @@ pub struct Status {
     pub regions: Option<RegionReport>,
     pub machines: Option<MachineReport>,
     pub capacity: Option<CapacityReport>,
+    pub cursors: Option<Cursors>,
 }
 
 /// A set of parts of a [`Status`]. A node ignores the parts that it does not know.
@@ -67,6 +70,8 @@ impl Parts {
     pub const CAPACITY: Self = Self(1 << 3);
     /// All other fields. A new figure belongs here, unless it is expensive.
     pub const HEALTH: Self = Self(1 << 4);
+    /// `cursors`, for which the node reads its consumer groups.
+    pub const CURSORS: Self = Self(1 << 5);
 
     pub fn contains(self, other: Self) -> bool {
         self.0 & other.0 == other.0

@@ -26,6 +26,7 @@ fn status(node: u64) -> Status {
         regions: Some(RegionReport { node: NodeId(node), plan_epoch: 1, replicas: 3, planned: vec![], sites: vec![] }),
         machines: Some(MachineReport::default()),
         capacity: None,
+        cursors: None,
     }
 }
 

@@ -1,8 +1,9 @@
-//! A consumer group refuses at once what the feed would refuse, and accepts what it accepts.
+//! A consumer group refuses at once what the feed would refuse, and accepts what it accepts. Retention waits for it.
 
 use berth_node::entity::Timestamp;
 use serde_json::{Value, json};
 
+use super::TRIMMING;
 use super::cluster::{Cluster, Reader};
 
 async fn run(cluster: &Cluster, group: &str, command: &str, body: Value) -> Value {
@@ -72,4 +73,50 @@ async fn groups_of_keys_store_their_cursors() {
     assert_eq!(answer["state"]["partitions"][0]["cursor"], cursor, "{answer}");
     // Groups store their filter in this form.
     assert_eq!(answer["state"]["filter"], json!({ "kinds": [], "prefix": "", "view": "keys" }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn retention_waits_for_the_slowest_group() {
+    let cluster = Cluster::start(26, &["*"]).await;
+    let filter = json!({ "kinds": ["meter"] });
+    let measure = async || {
+        for id in 0..12 {
+            cluster.add("meter", &id.to_string(), 30).await;
+        }
+    };
+    // The versions at which a new reader gets summaries, once the trimming node has had its turns.
+    let summarized = async || {
+        cluster.sleep(TRIMMING).await;
+        let mut reader = Reader::new("kind=meter");
+        reader.catch_up(&cluster).await;
+        let summaries = reader.events.iter().filter(|event| event["type"] == "berth-summary");
+        summaries.map(|event| event["version"].as_u64().unwrap()).max()
+    };
+
+    // These need no events of meters. Together, the groups cover the shards of all nodes.
+    sync(&cluster, "states", &json!({ "view": "states" }), json!([])).await;
+    sync(&cluster, "counters", &json!({ "kinds": ["counter"] }), json!([])).await;
+    let groups: Vec<String> = (0..12).map(|number| format!("slow-{number}")).collect();
+    for group in &groups {
+        sync(&cluster, group, &filter, json!([])).await;
+    }
+    measure().await;
+    assert_eq!(summarized().await, None);
+
+    let mut reader = Reader::new("kind=meter");
+    reader.catch_up(&cluster).await;
+    measure().await;
+    for group in &groups {
+        assert_eq!(summarized().await, None, "{group} has read nothing");
+        let held = sync(&cluster, group, &filter, json!([])).await["reply"]["held"].take();
+        let report =
+            |held: &Value| json!({ "partition": held["partition"], "epoch": held["epoch"], "cursor": reader.cursor });
+        sync(&cluster, group, &filter, held.as_array().unwrap().iter().map(report).collect()).await;
+    }
+    assert_eq!(summarized().await, Some(30));
+
+    for group in &groups {
+        cluster.delete("berth-consumer", group, false).await;
+    }
+    assert_eq!(summarized().await, Some(60));
 }

@@ -6,7 +6,6 @@
 //! so that it delays no other.
 
 mod call;
-pub(crate) mod cursor;
 mod progress;
 
 use std::collections::BTreeMap;
@@ -20,6 +19,7 @@ use berth_shared::ids::ClusterId;
 use berth_shared::part::Part;
 use berth_shared::problem::Code;
 use berth_shared::protocol::feed::{self, Read, Selection, View};
+use berth_shared::protocol::feed_cursor::Cursor;
 use berth_shared::protocol::shard_map::ShardMap;
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::BootInstant;
@@ -30,7 +30,6 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::progress::{Break, Delay, FeedEvent, Start};
 
 use self::call::Called;
-use self::cursor::Cursor;
 use self::progress::{Draft, Outcome, Progress, Status};
 use super::{Forward, pause};
 use crate::nodes::Nodes;

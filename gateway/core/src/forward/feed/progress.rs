@@ -9,11 +9,10 @@ use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
 use berth_shared::planted::{self, Bug};
 use berth_shared::protocol::feed::{self, Hashes, Horizons, Position, Range, View};
+use berth_shared::protocol::feed_cursor::{self, Cursor};
 use berth_shared::protocol::message::Event;
 use berth_shared::protocol::tags::History;
 use bytes::Bytes;
-
-use super::cursor::{self, Cursor};
 
 /// Where a reader begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -262,7 +261,7 @@ impl Progress {
             let Some(position) = &mut range.after else { continue };
             let survived_micros = changed.get(&number).copied().unwrap_or(u64::MAX);
             let back_to = if planted::is(Bug::ResumeSkipsOtherShards) { survived_micros } else { time_micros };
-            *position = cursor::rewound(*position, back_to, &self.horizons, view);
+            *position = feed_cursor::rewound(*position, back_to, &self.horizons, view);
             // An entity whose summary is lost has an older state again, at a time that the reader has passed. What the reader
             // keeps must still be checked against later breaks.
             if position.promised_micros > survived_micros {
@@ -386,8 +385,8 @@ mod tests {
     use berth_shared::protocol::shard_map::ShardMap;
     use proptest::prelude::*;
 
-    use super::super::cursor::Filter;
     use super::*;
+    use berth_shared::protocol::feed_cursor::Filter;
 
     /// The parts of a cluster that was founded with `founded` shards, and has split until `newest` exists.
     fn parts(founded: u16, newest: u16) -> Vec<Part> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use berth_shared::auth::{About, Guard, Principal, Role, Target};
 use berth_shared::problem::Code;
 use berth_shared::protocol::feed::Selection;
+use berth_shared::protocol::feed_cursor::Filter;
 use berth_shared::protocol::message::SUMMARY;
 use berth_shared::seam::Seams;
 use tokio_util::sync::CancellationToken;
@@ -25,7 +26,6 @@ use super::problem::Problem;
 use super::streams::StreamPermit;
 use crate::admission::{Class, Sort};
 use crate::forward::Forward;
-use crate::forward::feed::cursor::Filter;
 use crate::forward::feed::{Break, Delay, Failure, FeedQuery, Patience, Reading};
 use crate::nodes::Nodes;
 

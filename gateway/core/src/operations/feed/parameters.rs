@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use berth_shared::key;
 use berth_shared::protocol::feed::{Hashes, LIMIT_MAX, View};
+use berth_shared::protocol::feed_cursor::{Cursor, Filter};
 
 use crate::forward::feed::Start;
-use crate::forward::feed::cursor::{Cursor, Filter};
 use crate::operations::parse::{check_kind, parse_timestamp};
 use crate::operations::problem::Problem;
 

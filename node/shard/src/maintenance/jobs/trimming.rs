@@ -2,7 +2,8 @@
 //! can be read of the past, and no state.
 //!
 //! For a kind in the feed, it also removes the events' feed rows and raises the kind's horizon, and it spares events that are younger
-//! than `feed.keep`. It waits until the kind's feed is complete, because the backfill reads histories without a lock.
+//! than `feed.keep`. While the disk has room, it also spares those that a consumer group has yet to read. It waits until the kind's
+//! feed is complete, because the backfill reads histories without a lock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use berth_node_storage::record::is_tombstone;
 use berth_node_storage::store::{self, Purpose, Span, Store, StoredEvent};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
+use berth_shared::protocol::feed::Hashes;
 
 use crate::maintenance::driver::{AgreedClock, Job, Next, Pace, Room, Wait};
 use crate::maintenance::unread::{note_unread, unread_field};
@@ -86,10 +88,11 @@ pub async fn trim_histories(
     }
     let Some(page) = listed.into_iter().next() else { return Ok(None) };
 
+    let passed_micros = passed_by_groups(shard, kind).await;
     let mut held = Vec::new();
     for (entity, version) in page.entities {
         let Some(key) = EntityKey::new(kind, &entity).ok().filter(|key| !shard.has_lost(key)) else { continue };
-        let Some(last) = last_removed(shard, &key, version, retention).await? else { continue };
+        let Some(last) = last_removed(shard, &key, version, retention, passed_micros).await? else { continue };
 
         // A history that ends with a deletion keeps no value anyway.
         if let Some(field) = unread_field(shard, &key, last).await?
@@ -108,12 +111,24 @@ pub async fn trim_histories(
     Ok(page.more_after)
 }
 
+/// The time after which the kind's events wait for a consumer group. They stop waiting before commands would be refused.
+async fn passed_by_groups(shard: &Shard, kind: &str) -> u64 {
+    if shard.lacks_room() || shard.read_store(|store, _| store.check_room(Purpose::Growth)).await.is_err() {
+        return u64::MAX;
+    }
+
+    let hashes = Hashes::of(shard.part());
+    let definitions = shard.definitions();
+    definitions.activity.cursors.lock().as_ref().map_or(u64::MAX, |cursors| cursors.passed_micros(kind, hashes))
+}
+
 /// The last event that need not be kept, if there are enough of them.
 async fn last_removed(
     shard: &Shard,
     key: &EntityKey,
     version: Version,
     retention: Retention,
+    passed_micros: u64,
 ) -> Result<Option<Version>, store::Error> {
     let Some(first) = event_from(shard, key, 1).await? else { return Ok(None) };
     let before = |time: Duration| shard.seams.clock.wall_micros().saturating_sub(time.as_micros() as u64);
@@ -127,7 +142,7 @@ async fn last_removed(
     let is_worthwhile = |last: &Version| last.saturating_sub(first.version) >= events_min;
     let mut last = last.min(Some(version)).filter(is_worthwhile);
     if last.is_some() && shard.definitions().is_in_feed(key.kind()) {
-        last = last.min(shard.version_at(key, before(shard.definitions().feed_keep())).await?);
+        last = last.min(shard.version_at(key, before(shard.definitions().feed_keep()).min(passed_micros)).await?);
     }
     Ok(last.filter(is_worthwhile))
 }

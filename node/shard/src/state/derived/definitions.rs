@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use berth_node_entity::Registry;
 use berth_node_entity::indexes::Indexes;
 use berth_shared::protocol::replicas::POSITION_KIND;
+use berth_shared::protocol::status::Cursors;
 
 use super::relations::Relations;
 
@@ -70,6 +72,8 @@ pub struct Activity {
     pub rows_written: AtomicU64,
     pub rows_removed: AtomicU64,
     pub entities_backfilled: AtomicU64,
+    /// The positions that trimming waits for; `None` if there can be no consumer groups.
+    pub cursors: Mutex<Option<Cursors>>,
     /// The minute since 1970 of the last warning about an entity that queries leave out.
     pub(crate) unreadable_warned_minute: AtomicU64,
 }

@@ -21,9 +21,10 @@ use std::collections::BTreeSet;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use berth_shared::ids::ClusterId;
-use berth_shared::key;
-use berth_shared::protocol::feed::{EXEMPTED_AT, EXEMPTION, Hashes, Horizons, Origin, Position, View};
+
+use crate::ids::ClusterId;
+use crate::key;
+use crate::protocol::feed::{EXEMPTED_AT, EXEMPTION, Hashes, Horizons, Origin, Position, View};
 
 const LAYOUT_VERSION: u8 = 1;
 /// Bytes before those that the checksum covers.
@@ -35,20 +36,20 @@ const HORIZONS_MAX: usize = 4096;
 
 /// A reader's place in the feed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Cursor {
+pub struct Cursor {
     /// Invariant: not empty, ascending, and without gaps.
-    pub(super) ranges: Vec<(Hashes, Position)>,
-    pub(super) horizons: Horizons,
+    pub ranges: Vec<(Hashes, Position)>,
+    pub horizons: Horizons,
 }
 
 /// A checksum of the parameters that must stay the same while a cursor is used. With other ones, the reader would silently miss
 /// the events that the cursor has passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Filter(u32);
+pub struct Filter(u32);
 
 /// Reason to refuse a cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Error {
+pub enum Error {
     #[error("the cursor is damaged, or is not a cursor of the feed; pass the value of cursor from a page, unchanged")]
     Damaged,
     #[error("this gateway does not know the cursor's format; it may come from a later release")]
@@ -62,7 +63,7 @@ pub(crate) enum Error {
 }
 
 impl Filter {
-    pub(crate) fn new(kinds: &BTreeSet<String>, prefix: &str, view: View) -> Self {
+    pub fn new(kinds: &BTreeSet<String>, prefix: &str, view: View) -> Self {
         let view = match view {
             View::Events => "events",
             View::States => "states",
@@ -76,12 +77,12 @@ impl Filter {
 
 impl Cursor {
     /// The cursor of a reader that begins with the events after `time_micros`.
-    pub(crate) fn after(hashes: Hashes, time_micros: u64) -> Self {
+    pub fn after(hashes: Hashes, time_micros: u64) -> Self {
         Self { ranges: vec![(hashes, Position::default().at(time_micros))], horizons: Horizons::new() }
     }
 
     /// The part of the cursor for `hashes`, all of which it must cover.
-    pub(crate) fn narrowed(mut self, hashes: Hashes) -> Result<Self, Error> {
+    pub fn narrowed(mut self, hashes: Hashes) -> Result<Self, Error> {
         let covers = |hash| self.ranges.iter().any(|(range, _)| range.contains(hash));
         if !covers(hashes.first) || !covers(hashes.last) {
             return Err(Error::Partition);
@@ -92,7 +93,7 @@ impl Cursor {
     }
 
     /// Goes back to `time_micros` in every range that is later, so that all later events come again.
-    pub(crate) fn rewound(mut self, time_micros: u64, view: View) -> Self {
+    pub fn rewound(mut self, time_micros: u64, view: View) -> Self {
         for (_, position) in &mut self.ranges {
             *position = rewound(*position, time_micros, &self.horizons, view);
         }
@@ -100,11 +101,11 @@ impl Cursor {
     }
 
     /// No event that the reader has passed is later than this.
-    pub(crate) fn latest_micros(&self) -> u64 {
+    pub fn latest_micros(&self) -> u64 {
         self.ranges.iter().map(|(_, position)| position.time_micros).max().unwrap_or(0)
     }
 
-    pub(crate) fn encode(&self, filter: Filter) -> String {
+    pub fn encode(&self, filter: Filter) -> String {
         let mut out = Vec::with_capacity(64 + 16 * self.ranges.len());
         out.extend([LAYOUT_VERSION, 0, 0, 0, 0]);
         out.extend(filter.0.to_le_bytes());
@@ -137,7 +138,7 @@ impl Cursor {
         seal(out)
     }
 
-    pub(crate) fn decode(text: &str, filter: Filter) -> Result<Self, Error> {
+    pub fn decode(text: &str, filter: Filter) -> Result<Self, Error> {
         let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| Error::Damaged)?;
         let ([version, sum @ ..], rest) = bytes.split_first_chunk::<HEAD_BYTES>().ok_or(Error::Damaged)?;
         if crc32c::crc32c(rest).to_le_bytes() != *sum {
@@ -157,7 +158,7 @@ impl Cursor {
 ///
 /// It may forget summaries, for which it has skipped earlier events. So the position rests on those summaries again, and is refused
 /// if they turn out to be lost. The origin stays for the same reason.
-pub(super) fn rewound(position: Position, time_micros: u64, horizons: &Horizons, view: View) -> Position {
+pub fn rewound(position: Position, time_micros: u64, horizons: &Horizons, view: View) -> Position {
     let summarized_micros = match (position.origin, view) {
         (None, _) => 0,
         (Some(_), View::Events) => {
@@ -257,7 +258,7 @@ impl Input<'_> {
 /// Decodes `data` as a cursor's text, and as its bytes with a valid checksum. Panics if a decoded cursor violates its invariant,
 /// or changes when it is encoded and decoded again.
 #[cfg(any(test, fuzzing))]
-pub(crate) fn fuzz(data: &[u8]) {
+pub fn fuzz(data: &[u8]) {
     let filter = Filter::new(&BTreeSet::new(), "", View::Events);
     let sealed = seal([&[LAYOUT_VERSION, 0, 0, 0, 0], &filter.0.to_le_bytes()[..], data].concat());
     for text in [&*String::from_utf8_lossy(data), &sealed] {
