@@ -13,7 +13,7 @@ LONG_NOTE = "x" * 4096
 
 
 def payment(times=1, note=""):
-    return {"cents": 1, "tip": 0, "times": times, "note": note}
+    return {"cents": 1, "times": times, "note": note}
 
 
 def run_release(cluster, release):

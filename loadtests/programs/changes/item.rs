@@ -69,7 +69,7 @@ pub(crate) struct State<P: Part> {
     pub(crate) part: P,
 }
 
-/// The body of the command `record`, which its events and its reply repeat. Unknown fields are dropped.
+/// The body of the command `record`, which its events and its reply repeat.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Entry<I> {
     pub(crate) token: i64,

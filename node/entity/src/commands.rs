@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::marker::PhantomData;
 
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use berth_types::schema::Schema;
 
@@ -14,7 +15,7 @@ use super::json::{self, shorten};
 use super::numbers;
 use super::script::interned;
 use super::variant::{self, UnitContent};
-use super::violations::{BodySchema, Violation};
+use super::violations::{BodySchema, UNKNOWN_FIELD, VIOLATIONS_MAX, Violation, has_member};
 
 /// Limit on the work of finding the aliases in one body.
 const SURVEYED_BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -24,6 +25,14 @@ const SURVEYED_BYTES_MAX: usize = 32 * 1024 * 1024;
 pub(super) struct Rules {
     pub(super) kind: &'static str,
     pub(super) internal: &'static [&'static str],
+}
+
+/// The treatment of the fields that a command's types skip.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum UnknownFields {
+    /// For a message that is under way. It may be older than the release, or come from a topic with other subscribers.
+    Ignored,
+    Refused,
 }
 
 /// The parser for commands of the type `C`.
@@ -37,6 +46,8 @@ pub(super) struct Commands<C> {
     aliases: BTreeMap<&'static str, &'static str>,
     /// The commands whose bodies are checked before they are parsed, because serde would take too long to refuse them.
     checked_first: Vec<String>,
+    /// The commands whose types may skip a field. Internal ones are left out, because Berth adds fields that they need not read.
+    tolerant: Vec<String>,
     command: PhantomData<C>,
 }
 
@@ -44,9 +55,13 @@ impl<C: DeserializeOwned + Send + Sync + 'static> Commands<C> {
     pub(super) fn new(rules: Rules, schemas: Vec<(String, BodySchema)>) -> Self {
         let checked_first = schemas.iter().filter(|(_, schema)| schema.has_branching_recursion());
         let checked_first = checked_first.map(|(name, _)| name.clone()).collect();
+        let tolerant = schemas
+            .iter()
+            .filter(|(name, body)| !rules.internal.contains(&name.as_str()) && has_open_object(&body.schema));
+        let tolerant = tolerant.map(|(name, _)| name.clone()).collect();
         let names: Vec<_> = schemas.iter().map(|(name, _)| interned::text(name)).collect();
         let aliases = listed::variants::<C>(&names);
-        Self { rules, schemas, names, aliases, checked_first, command: PhantomData }
+        Self { rules, schemas, names, aliases, checked_first, tolerant, command: PhantomData }
     }
 
     pub(super) fn without_alias<'a>(&self, command: &'a str) -> &'a str {
@@ -58,15 +73,21 @@ impl<C: DeserializeOwned + Send + Sync + 'static> Commands<C> {
         self.names.iter().copied().find(|name| *name == command)
     }
 
-    pub(super) fn decode(&self, command: &str, body: &[u8]) -> Result<Command, CommandError> {
+    pub(super) fn decode(&self, command: &str, body: &[u8], unknown: UnknownFields) -> Result<Command, CommandError> {
         let command = self.without_alias(command);
         let Some((name, (_, schema))) = self.names.iter().zip(&self.schemas).find(|(name, _)| **name == command) else {
             return Err(self.unknown_command());
         };
-        Ok(schema.decode_by_value(body, |body| self.decode_as_spelled(command, schema, body))?.named(name))
+        Ok(schema.decode_by_value(body, |body| self.decode_as_spelled(command, schema, body, unknown))?.named(name))
     }
 
-    fn decode_as_spelled(&self, command: &str, schema: &BodySchema, body: &[u8]) -> Result<Command, CommandError> {
+    fn decode_as_spelled(
+        &self,
+        command: &str,
+        schema: &BodySchema,
+        body: &[u8],
+        unknown: UnknownFields,
+    ) -> Result<Command, CommandError> {
         let unreadable =
             |error: json::Error| CommandError::Invalid { detail: error.to_string(), violations: Vec::new() };
         let arguments = json::arguments(body).map_err(unreadable)?;
@@ -87,10 +108,17 @@ impl<C: DeserializeOwned + Send + Sync + 'static> Commands<C> {
                 }
             },
         };
+
+        let parsed = respelled.as_deref().unwrap_or(arguments);
+        // A command that is checked first has no aliases, so its slow parser need not be tried.
+        let reads = |json: &str| is_checked_first || matches!(self.read(command, json), Ok(Ok(_)));
         if schema.is_stricter_than_types && !is_checked_first {
-            let reads = |json: &str| matches!(self.read(command, json), Ok(Ok(_)));
-            check_parsed(schema, respelled.as_deref().unwrap_or(arguments), &reads)?;
+            check_parsed(schema, parsed, &reads)?;
         }
+        if unknown == UnknownFields::Refused && self.tolerant.iter().any(|name| name == command) {
+            check_fields(&schema.schema, parsed, &reads)?;
+        }
+
         // An internal command may bring the result of a call, which nobody could send again in another form.
         if !self.rules.internal.contains(&command)
             && let Some(pointer) = numbers::altered(arguments, &schema.schema)
@@ -147,12 +175,40 @@ fn check_parsed(schema: &BodySchema, arguments: &str, reads: &dyn Fn(&str) -> bo
 
     match Survey::new(&schema.schema, arguments, reads, SURVEYED_BYTES_MAX) {
         Some(survey) if survey.has_aliases() => survey.readings().try_for_each(|it| refuse_any(schema.violations(&it))),
-        None if violations.is_empty() => {
-            let detail = "it has too many aliases or unknown fields; use the names of the command's schema";
-            Err(CommandError::invalid(detail, Vec::new()))
-        }
+        None if violations.is_empty() => Err(too_many_names()),
         _ => refuse_any(violations),
     }
+}
+
+/// Refuses arguments that the types have read if they have skipped a field.
+fn check_fields(schema: &Value, arguments: &str, reads: &dyn Fn(&str) -> bool) -> Result<(), CommandError> {
+    if serde_json::from_str(arguments).is_ok_and(|value| is_declared(Schema::new(schema), &value)) {
+        return Ok(());
+    }
+
+    let survey = Survey::new(schema, arguments, reads, SURVEYED_BYTES_MAX);
+    let skipped = survey.and_then(|survey| survey.skipped_members(VIOLATIONS_MAX)).ok_or_else(too_many_names)?;
+    let violation = |pointer: &String| Violation::new(pointer, UNKNOWN_FIELD.to_owned());
+    refuse_any(skipped.iter().map(violation).collect())
+}
+
+/// True if some object of the schema says nothing about undeclared members, as that of a struct without `deny_unknown_fields`.
+fn has_open_object(schema: &Value) -> bool {
+    let is_open = |schema: &Value| {
+        let is_closed = ["additionalProperties", "unevaluatedProperties"].iter().any(|it| schema.get(it).is_some());
+        !is_closed && Schema::new(schema).has_type("object")
+    };
+    is_open(schema)
+        || has_member(schema, &|_, member| {
+            is_open(member) || member.as_array().is_some_and(|all| all.iter().any(is_open))
+        })
+}
+
+fn too_many_names() -> CommandError {
+    CommandError::invalid(
+        "it has too many aliases or unknown fields; use the names of the command's schema",
+        Vec::new(),
+    )
 }
 
 /// Refuses arguments that violate the schema, and those in which the types would read something that the schema has not seen.

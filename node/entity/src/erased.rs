@@ -99,9 +99,14 @@ pub trait Kind: fmt::Debug + Send + Sync {
     /// Parses a command. It needs no state, so it runs before the command is queued. An empty body means `{}`.
     fn decode(&self, command: &str, body: &[u8]) -> Result<Command, CommandError>;
 
-    /// Like [`Self::decode`], for a client. It may leave checks to [`Self::decide`], which then returns [`Error::Invalid`].
-    fn decode_request(&self, command: &str, body: &[u8]) -> Result<Command, CommandError> {
+    /// Like [`Self::decode`], while the sender can still be told of a mistake. It also refuses fields that the kind would ignore.
+    fn decode_new(&self, command: &str, body: &[u8]) -> Result<Command, CommandError> {
         self.decode(command, body)
+    }
+
+    /// Like [`Self::decode_new`], for a client. It may leave checks to [`Self::decide`], which then returns [`Error::Invalid`].
+    fn decode_request(&self, command: &str, body: &[u8]) -> Result<Command, CommandError> {
+        self.decode_new(command, body)
     }
 
     /// Decides a command. If that produces no events, the returned state is the given one.

@@ -269,8 +269,8 @@ pub trait Entity: Send + Sync + 'static {
 
     /// An enum. A variant's name is the command in the URL, its fields are the JSON body. Both are checked before the owner
     /// sees them, so types keep out whatever can never be valid. Further limits of the JSON Schema, from attributes such as
-    /// `#[schemars(length(max = 10))]`, are enforced too, at the cost of parsing each body of this command twice. No command
-    /// may be named `events`. Derive with
+    /// `#[schemars(length(max = 10))]`, are enforced too, at the cost of parsing each body of this command twice. An unknown
+    /// field is refused at the same cost, unless `deny_unknown_fields` does that. No command may be named `events`. Derive with
     /// `#[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]`. Also derive `Serialize`, so
     /// that [messages](Message::to), tests and clients can take its values.
     type Command: DeserializeOwned + JsonSchema + Send + Sync + 'static;

@@ -254,7 +254,7 @@ impl Registry {
     pub fn refuse_invalid<'a>(&self, messages: impl IntoIterator<Item = &'a Message>) -> Option<Rejected> {
         messages.into_iter().filter(|message| message.is_checked).find_map(|message| {
             let Message { kind, command, body, refusal, .. } = message;
-            let detail = match (refusal, self.get(kind)?.decode(command, body.to_string().as_bytes())) {
+            let detail = match (refusal, self.get(kind)?.decode_new(command, body.to_string().as_bytes())) {
                 (Some(refusal), _) => refusal.to_string(),
                 (None, Err(CommandError::Invalid { detail, .. })) => detail,
                 (None, _) => return None,

@@ -40,7 +40,7 @@ pub(super) fn check(kind: &dyn Kind) -> Result<(), describe::Error> {
     for (place, &Start { id, command, body }) in kind.start().iter().enumerate() {
         let refused = |cause: String| describe::Error::Start { id, cause };
         EntityKey::new(kind.name(), id).map_err(|error| refused(error.to_string()))?;
-        kind.decode(command, body.as_bytes()).map_err(|error| refused(error.to_string()))?;
+        kind.decode_new(command, body.as_bytes()).map_err(|error| refused(error.to_string()))?;
         if kind.start()[..place].iter().any(|earlier| earlier.id == id) {
             return Err(refused("the id is listed twice".to_owned()));
         }

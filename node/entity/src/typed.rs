@@ -14,7 +14,7 @@ use berth_types::running;
 use super::access::{Access, Declared};
 use super::aliases::{listed, stored};
 use super::call::check_calls;
-use super::commands::{Commands, Rules};
+use super::commands::{Commands, Rules, UnknownFields};
 use super::describe::{self, Description};
 use super::erased::{
     Accepted, Command, CommandError, DETAIL_BYTES_MAX, EVENT_BYTES_MAX, EVENTS_MAX, Error, Kind, State, Verdict,
@@ -65,6 +65,11 @@ impl<E: Entity> Erased<E> {
         Ok(Self { entity, initial, description, events, shape, commands, access, signals, has_guard: OnceLock::new() })
     }
 
+    fn decode_with(&self, command: &str, body: &[u8], unknown: UnknownFields) -> Result<Command, CommandError> {
+        let may_erase = E::ERASING.contains(&self.commands.without_alias(command));
+        Ok(self.commands.decode(command, body, unknown)?.erasing(may_erase))
+    }
+
     fn event_schema(&self, event: &EventBody) -> Option<&Value> {
         self.events.get(std::str::from_utf8(&event.event_type).ok()?)
     }
@@ -112,7 +117,11 @@ impl<E: Entity> Kind for Erased<E> {
     }
 
     fn decode(&self, command: &str, body: &[u8]) -> Result<Command, CommandError> {
-        Ok(self.commands.decode(command, body)?.erasing(E::ERASING.contains(&self.commands.without_alias(command))))
+        self.decode_with(command, body, UnknownFields::Ignored)
+    }
+
+    fn decode_new(&self, command: &str, body: &[u8]) -> Result<Command, CommandError> {
+        self.decode_with(command, body, UnknownFields::Refused)
     }
 
     fn decide(&self, state: &State, command: &Command, context: &Context<'_>) -> Result<Verdict, Error> {

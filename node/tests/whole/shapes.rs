@@ -35,10 +35,16 @@ async fn update(cluster: &mut TestCluster, place: usize, release: Release) {
     cluster.pass(12).await;
 }
 
+/// The old code refuses a tip, and the payment is then made without it.
 async fn pay(cluster: &TestCluster, entity: &str, times: u64, cents: u64, tip: u64) {
-    let body = json!({ "cents": cents, "tip": tip, "times": times, "note": "" }).to_string();
+    let path = format!("/v1/entities/{entity}/pay");
     let headers = [("content-type", "application/json")];
-    let answer = cluster.ask("POST", &format!("/v1/entities/{entity}/pay"), &headers, &body).await;
+    let tipped = json!({ "cents": cents, "tip": tip, "times": times, "note": "" }).to_string();
+    let mut answer = cluster.ask("POST", &path, &headers, &tipped).await;
+    if answer.status == 400 {
+        let plain = json!({ "cents": cents, "times": times, "note": "" }).to_string();
+        answer = cluster.ask("POST", &path, &headers, &plain).await;
+    }
     assert_eq!(answer.status, 200, "{answer:?}");
 }
 

@@ -13,9 +13,13 @@ use serde_json::Value;
 use berth_types::schema::{Forms, Schema};
 
 use crate::access::members;
+use crate::json::push_segment;
 
 /// A JSON string that no type uses as a name.
 const UNKNOWN_NAME: &str = r#""\u0000""#;
+
+/// A JSON number that a parser can skip, but not read.
+const UNREADABLE_VALUE: &str = "1e999";
 
 /// Limit on one name in a path. The sender chooses it, and each member below it repeats it.
 const SEGMENT_BYTES_MAX: usize = 64;
@@ -127,6 +131,28 @@ impl<'a> Survey<'a> {
     pub(crate) fn unknown_members(&self) -> impl Iterator<Item = (&str, String)> {
         let filled = self.repeatable.iter().filter(|name| name.uses.iter().any(|it| it.value != "null"));
         filled.map(|name| (name.path.as_str(), self.edited(name.replaced(UNKNOWN_NAME))))
+    }
+
+    /// The JSON Pointers of at most `count_max` members that the type skips; `None` if the limit is reached before any is found.
+    pub(crate) fn skipped_members(mut self, count_max: usize) -> Option<Vec<String>> {
+        let mut pointers = Vec::new();
+        for name in std::mem::take(&mut self.repeatable) {
+            // A map accepts a key twice too. If its keys are variants, it refuses an unknown one. If its schema only says
+            // that it is an object, it reads the value.
+            let edits = match name.forms.fields().is_empty() {
+                true => name.uses.iter().map(|it| (it.value, UNREADABLE_VALUE.to_owned())).collect(),
+                false => name.replaced(UNKNOWN_NAME),
+            };
+            match self.accepts(edits) {
+                Some(true) => pointers.push(pointer_to(self.json, name.uses[0].value)),
+                Some(false) => {}
+                None => return (!pointers.is_empty()).then_some(pointers),
+            }
+            if pointers.len() == count_max {
+                break;
+            }
+        }
+        Some(pointers)
     }
 
     /// Collects the undeclared names in a value. `role` is that of the value if it is a text.
@@ -300,7 +326,7 @@ impl<'a> Survey<'a> {
         Some((self.reads)(&edited))
     }
 
-    /// Each edit replaces another JSON string, so none overlap.
+    /// Each edit replaces another name, or the value of another undeclared member, so none overlap.
     fn edited(&self, mut edits: Vec<Edit<'a>>) -> String {
         edits.sort_unstable_by_key(|(part, _)| part.as_ptr());
         let (mut edited, mut copied) = (String::with_capacity(self.json.len()), 0);
@@ -331,6 +357,27 @@ fn members_of(object: &str) -> Vec<(Cow<'_, str>, Use<'_>)> {
         all.extend(name.and_then(|name| Some((members::text(name)?, Use { name, value, object }))));
     });
     all
+}
+
+/// The JSON Pointer of `value`, which is a part of `json`.
+fn pointer_to<'a>(mut json: &'a str, value: &'a str) -> String {
+    let mut pointer = String::new();
+    while json.as_ptr() != value.as_ptr() {
+        let mut position = 0;
+        let mut inner = value;
+        members::each(json, |name, member| {
+            if member.as_bytes().as_ptr_range().contains(&value.as_ptr()) {
+                push_segment(
+                    &mut pointer,
+                    &name.and_then(members::text).unwrap_or_else(|| position.to_string().into()),
+                );
+                inner = member;
+            }
+            position += 1;
+        });
+        json = inner;
+    }
+    pointer
 }
 
 /// The only text that a form allows in this field.

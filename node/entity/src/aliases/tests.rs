@@ -12,7 +12,7 @@ use berth_types::event::{EventBody, SUMMARY};
 
 use super::survey::Survey;
 use crate::erased::{CommandError, Kind};
-use crate::{Context, Decision, Entity, Registry, describe};
+use crate::{Context, Decision, Entity, Message, Registry, describe};
 
 macro_rules! types {
     ($($item:item)*) => { $(
@@ -47,7 +47,13 @@ types! {
         External { value: External },
         Untagged { value: Untagged },
         #[serde(alias = "reward")] Credit,
+        Empty {},
+        Open { #[schemars(schema_with = "any_object")] labels: BTreeMap<String, u8> },
     }
+}
+
+fn any_object(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+    schemars::json_schema!({ "type": "object" })
 }
 
 struct Board;
@@ -112,6 +118,36 @@ fn aliases_have_their_fields_limits() {
         }
     }
     assert!(kind.decode("direct", br#"{ "m\u006ftto" : "abcd" }"#).is_err());
+}
+
+#[test]
+fn unknown_fields_are_refused_by_name() {
+    let kind = board();
+    let known = places(&json!({ "motto": "a", "retired": 1.0 })).map(|(command, body, _)| (command, body));
+    let maps = [("keyed", json!({ "counts": { "hi": 3 } })), ("open", json!({ "labels": { "a": 1 } }))];
+    for (command, body) in known.into_iter().chain(maps) {
+        assert!(kind.decode_request(command, body.to_string().as_bytes()).is_ok(), "{command} {body}");
+    }
+
+    let unknown = places(&json!({ "motto": "a", "retired": 1.0, "a/b": 7 }));
+    for (command, body, _) in unknown.into_iter().chain([("empty", json!({ "a/b": 7 }), "")]) {
+        let text = body.to_string();
+        let Err(CommandError::Invalid { detail, violations }) = kind.decode_request(command, text.as_bytes()) else {
+            panic!("{command} {body} is not refused");
+        };
+        assert!(detail.contains("unknown field") && detail.contains("/a~1b"), "{detail}");
+        assert_eq!(body.pointer(&violations[0].pointer), Some(&json!(7)), "{command} {violations:?}");
+        assert!(kind.decode(command, text.as_bytes()).is_ok(), "a pending message {command} is delivered");
+    }
+}
+
+#[test]
+fn messages_with_unknown_fields_are_not_sent() {
+    let registry = Registry::new().add(Board).unwrap();
+    let message = Message::new("board", "a", "direct", json!({ "txet": "a" }));
+    let rejected = registry.refuse_invalid([&message]).unwrap();
+    assert!(rejected.detail.contains("/txet"), "{}", rejected.detail);
+    assert!(registry.refuse_invalid([&message.unchecked()]).is_none());
 }
 
 #[test]

@@ -276,7 +276,7 @@ impl Driver<'_> {
                 format!("the command would run {name} on the kind {receiver}, but {detail}"),
             )
         };
-        let command = kind.decode(name, body.as_bytes()).map_err(|error| match error {
+        let command = kind.decode_new(name, body.as_bytes()).map_err(|error| match error {
             CommandError::Unknown(detail) => mistake(sender, format!("it runs {name:?}, but {detail}")),
             CommandError::Invalid { detail, .. } => invalid(detail),
             CommandError::Failed(error) => error.into(),

@@ -12,7 +12,7 @@ use berth_types::replicated::{self, CHANGED, Invalid, MERGED, Operation, Origin}
 use berth_types::running;
 
 use super::{Change, Fields, Replicated};
-use crate::commands::{Commands, Rules};
+use crate::commands::{Commands, Rules, UnknownFields};
 use crate::describe::{self, Description};
 use crate::erased::{self, Accepted, Command, CommandError, Error, Kind, STATE_BYTES_MAX, State, Verdict, contain};
 use crate::extract::{self, Paths};
@@ -60,7 +60,11 @@ impl<R: Replicated> Kind for Erased<R> {
     }
 
     fn decode(&self, command: &str, body: &[u8]) -> Result<Command, CommandError> {
-        self.commands.decode(command, body)
+        self.commands.decode(command, body, UnknownFields::Ignored)
+    }
+
+    fn decode_new(&self, command: &str, body: &[u8]) -> Result<Command, CommandError> {
+        self.commands.decode(command, body, UnknownFields::Refused)
     }
 
     fn decide(&self, _state: &State, _command: &Command, _context: &Context<'_>) -> Result<Verdict, Error> {

@@ -295,6 +295,7 @@ fn untagged_trees_are_refused_before_parsing() {
     let schema =
         json!({ "properties": schema["oneOf"][0]["properties"]["plant"]["properties"], "$defs": schema["$defs"] });
     let schemas = vec![("plant".to_owned(), crate::violations::BodySchema::new(&schema, &|_| None).unwrap())];
+    use crate::commands::UnknownFields::Refused;
     let rules = crate::commands::Rules { kind: "garden", internal: &[] };
     let commands = crate::commands::Commands::<Planting>::new(rules, schemas);
     let tree = |text| (0..12).fold(json!({ "text": text }), |inner, _| json!({ "inner": inner, "width": 1 }));
@@ -302,10 +303,10 @@ fn untagged_trees_are_refused_before_parsing() {
     for body in
         [format!(r#"{{"tree":{bad}}}"#), format!(r#"{{"tree":{bad},"tree":{good}}}"#), format!(r#"{{"tree":{bad},"#)]
     {
-        assert!(matches!(commands.decode("plant", body.as_bytes()), Err(CommandError::Invalid { .. })));
+        assert!(matches!(commands.decode("plant", body.as_bytes(), Refused), Err(CommandError::Invalid { .. })));
         assert_eq!(LEAVES_READ.get(), 0, "{body}");
     }
-    assert!(commands.decode("plant", format!(r#"{{"tree":{good}}}"#).as_bytes()).is_ok());
+    assert!(commands.decode("plant", format!(r#"{{"tree":{good}}}"#).as_bytes(), Refused).is_ok());
     assert_eq!(LEAVES_READ.get(), 1);
 }
 

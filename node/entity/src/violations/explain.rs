@@ -47,7 +47,7 @@ impl Report {
             Step::Item(index) => push_segment(&mut self.pointer, &index.to_string()),
         }
         match (node.is_false, step) {
-            (true, Step::OtherMember(_)) => self.add("unknown field; remove it or correct its name".to_owned()),
+            (true, Step::OtherMember(_)) => self.add(super::UNKNOWN_FIELD.to_owned()),
             (true, _) => self.add("no value is allowed here".to_owned()),
             (false, _) => {
                 walk.enter()?;

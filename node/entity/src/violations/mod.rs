@@ -40,6 +40,8 @@ use super::json::{push_segment, shorten};
 pub(crate) use self::library::is_date_time;
 pub(crate) use self::times::KEYWORD as TIME_KEYWORD;
 
+/// The detail for a member that belongs to no field.
+pub(crate) const UNKNOWN_FIELD: &str = "unknown field; remove it or correct its name";
 /// Limit on violations reported per body.
 pub const VIOLATIONS_MAX: usize = 16;
 /// Limit on pointers. A place further inside is reported as the last enclosing one that fits.

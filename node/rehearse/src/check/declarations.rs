@@ -56,9 +56,11 @@ fn notes(before: &Outline, after: &Outline, is_script: bool) -> Vec<String> {
         notes.push(format!("clients can no longer run the command {name:?}"));
     }
     for name in names(&before.description["commands"]) {
-        let exception = if is_script { "" } else { ", unless that is an alias" };
         for field in ignored_fields(&before.description["commands"][name], &after.description["commands"][name]) {
-            notes.push(format!("the command {name:?} now ignores the field {field:?}{exception}"));
+            notes.push(match is_script {
+                true => format!("the command {name:?} now ignores the field {field:?}"),
+                false => format!("the command {name:?} now refuses the field {field:?}, unless that is an alias"),
+            });
         }
     }
     for name in only_in(after, before, "commands") {
