@@ -238,15 +238,18 @@ def test_a_shared_process_stays_and_forgives_a_late_decision(start_cluster):
     cluster.command("trap", "ann", "wait", {"millis": 0})
 
 
-def test_a_program_that_aborts_on_panics_does_not_start(programs: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("setting", "remedy"), [("panic=abort", 'Set panic = "unwind"'), ("overflow-checks=off", "the kind tally is built without overflow")]
+)
+def test_a_program_with_an_unsafe_profile_does_not_start(programs: str, tmp_path: Path, setting: str, remedy: str) -> None:
     """Only the last crate is compiled with the setting, which takes seconds, and leaves the node to find it out at run time."""
     libraries = Path(programs, "build")
     node_library = max(libraries.glob("berth-node/*/out/libberth_node-*.rlib"), key=lambda path: path.stat().st_mtime)
-    options = ["--edition=2024", "-Cpanic=abort", f"--extern=berth_node={node_library}"]
+    options = ["--edition=2024", f"-C{setting}", f"--extern=berth_node={node_library}"]
     options += [f"-Ldependency={folder}" for folder in libraries.glob("*/*/out")]
-    subprocess.run(["rustc", Path(__file__).with_name("aborting.rs"), "-o", tmp_path / "aborting", *options], check=True)
+    subprocess.run(["rustc", Path(__file__).with_name("unsafe_profile.rs"), "-o", tmp_path / "node", *options], check=True)
 
     settings = environment({"BERTH_DATA_DIR": str(tmp_path / "data")})
-    done = subprocess.run([tmp_path / "aborting"], env=settings, text=True, capture_output=True, timeout=60)
-    assert done.returncode == 1 and 'Set panic = "unwind"' in done.stdout + done.stderr, done
-    assert not (tmp_path / "data").exists()
+    done = subprocess.run([tmp_path / "node"], env=settings, text=True, capture_output=True, timeout=60)
+    assert done.returncode == 1 and remedy in done.stdout + done.stderr, done
+    assert not any(file.stat().st_size for file in tmp_path.glob("data/*")), "the node has stored something"

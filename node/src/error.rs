@@ -20,6 +20,11 @@ pub enum Error {
          that uses run, read or query. Set panic = \"unwind\" in the profile in Cargo.toml"
     )]
     PanicsAbort,
+    #[error(
+        "the kind {kind} is built without overflow checks, so an integer that overflows would be stored as a wrong number. Set \
+         overflow-checks = true under [profile.release] in Cargo.toml, for the packages that define and register your kinds"
+    )]
+    IntegersWrap { kind: &'static str },
     #[error("endpoints.{name} cannot be used: {cause}")]
     Endpoint { name: String, cause: String },
     #[error(transparent)]

@@ -112,6 +112,11 @@ pub trait Kind: fmt::Debug + Send + Sync {
     /// Decides a command. If that produces no events, the returned state is the given one.
     fn decide(&self, state: &State, command: &Command, context: &Context<'_>) -> Result<Verdict, Error>;
 
+    /// True if an integer that overflows in the kind's code wraps, instead of failing the command.
+    fn wraps_integers(&self) -> bool {
+        false
+    }
+
     /// True for a [replicated](super::Replicated) kind.
     fn is_replicated(&self) -> bool {
         false

@@ -44,6 +44,7 @@ pub mod memory;
 mod message;
 mod misfits;
 mod numbers;
+mod overflow;
 #[doc(hidden)]
 pub mod reclaiming;
 pub mod registry;

@@ -26,7 +26,7 @@ use super::memory::Weight;
 use super::shape::Shape;
 use super::signals::Signals;
 use super::violations::BodySchema;
-use super::{Context, Decision, Entity, Retention, Start, Timestamp, Unique, event, family, guard};
+use super::{Context, Decision, Entity, Retention, Start, Timestamp, Unique, event, family, guard, overflow};
 
 /// Adapts a typed [`Entity`] to [`Kind`].
 pub(super) struct Erased<E: Entity> {
@@ -141,6 +141,10 @@ impl<E: Entity> Kind for Erased<E> {
         };
         let decided = running::within(context.key, || contain(E::KIND, "decide", decide));
         family::interruption(E::KIND).map_or(decided, Err)?
+    }
+
+    fn wraps_integers(&self) -> bool {
+        !E::IS_BUILT_IN && overflow::wraps::<E>()
     }
 
     fn erasing(&self) -> &'static [&'static str] {

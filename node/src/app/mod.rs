@@ -98,6 +98,10 @@ pub fn start(
     if cfg!(panic = "abort") {
         return Box::pin(std::future::ready(Err(Error::PanicsAbort)));
     }
+    if let Some(kind) = registry.iter().find(|kind| kind.wraps_integers()) {
+        return Box::pin(std::future::ready(Err(Error::IntegersWrap { kind: kind.name() })));
+    }
+
     let disk = config.store.limits().impose_on(disk);
     Box::pin(begin(config, registry, disk, membership, seams, tracing))
 }

@@ -36,6 +36,7 @@ pub enum Refusal {
 
 impl Replicated for CrdtCounter {
     const KIND: &'static str = "crdt-counter";
+    const IS_BUILT_IN: bool = true;
     const REJECTIONS: &'static [&'static str] = Refusal::CODES;
     const RETENTION: Retention = Retention::Last(1_000);
     type View = View;

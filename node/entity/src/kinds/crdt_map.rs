@@ -33,6 +33,7 @@ pub enum Command {
 
 impl Replicated for CrdtMap {
     const KIND: &'static str = "crdt-map";
+    const IS_BUILT_IN: bool = true;
     const RETENTION: Retention = Retention::Last(1_000);
     type View = View;
     type Command = Command;

@@ -29,6 +29,7 @@ pub enum Command {
 
 impl Replicated for CrdtSet {
     const KIND: &'static str = "crdt-set";
+    const IS_BUILT_IN: bool = true;
     const RETENTION: Retention = Retention::Last(1_000);
     type View = View;
     type Command = Command;

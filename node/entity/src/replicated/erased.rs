@@ -17,7 +17,7 @@ use crate::describe::{self, Description};
 use crate::erased::{self, Accepted, Command, CommandError, Error, Kind, STATE_BYTES_MAX, State, Verdict, contain};
 use crate::extract::{self, Paths};
 use crate::json::shorten;
-use crate::{Context, Retention, Timestamp, event};
+use crate::{Context, Retention, Timestamp, event, overflow};
 
 pub(crate) struct Erased<R: Replicated> {
     kind: R,
@@ -49,6 +49,10 @@ impl<R: Replicated> Kind for Erased<R> {
 
     fn state_version(&self) -> u32 {
         R::VIEW_VERSION
+    }
+
+    fn wraps_integers(&self) -> bool {
+        !R::IS_BUILT_IN && overflow::wraps::<R>()
     }
 
     fn retention(&self) -> Retention {

@@ -78,6 +78,10 @@ pub trait Replicated: Send + Sync + 'static {
     /// replicated one, so choose a new name.
     const KIND: &'static str;
 
+    /// True for Berth's own kinds.
+    #[doc(hidden)]
+    const IS_BUILT_IN: bool = false;
+
     /// Version of [`view`](Self::view). Raise it when a release changes the view of the same fields, so that indexes are built anew.
     const VIEW_VERSION: u32 = 0;
 
