@@ -113,7 +113,7 @@ export function headersOf({ admin, api }) {
  */
 export async function feedPage(query) {
   try {
-    return await berth.feed(query);
+    return await berth.feed({ ...query, upcast: false });
   } catch (error) {
     if (!(error instanceof RefusedError && error.problem.forgotten)) throw error;
     return feedPage({ ...query, cursor: error.problem.resume });

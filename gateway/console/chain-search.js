@@ -170,7 +170,8 @@ class Search {
    * @param {number} limit
    */
   async #read(key, after, limit) {
-    const page = await berth.entity(...splitKey(key)).history({ after: present(after), limit, signal: this.#signal });
+    const entity = berth.entity(...splitKey(key));
+    const page = await entity.history({ after: present(after), limit, upcast: false, signal: this.#signal });
     for (const event of page.events) this.#add(key, event);
     return page;
   }

@@ -48,8 +48,10 @@ export function matcher(filter) {
  */
 export async function* pagesOf(entity, after, top, signal) {
   for (let next = /** @type {number | null} */ (after); next !== null && next < top;) {
+    // Operators see events as they are stored, also those that their kind cannot read.
+    const options = { upcast: false, signal };
     /** @type {import("./client/index.js").HistoryPage} */
-    const page = await entity.history({ after: present(next), limit: Math.min(top - next, PAGE_SIZE), signal });
+    const page = await entity.history({ after: present(next), limit: Math.min(top - next, PAGE_SIZE), ...options });
     yield page.events.filter(({ version }) => version <= top);
     next = page.next;
   }

@@ -161,7 +161,7 @@ async function compare({ entity, signal }, head, version, base) {
       throw error;
     }
   };
-  const page = entity.history({ after: present(version - 1), limit: 1, signal });
+  const page = entity.history({ after: present(version - 1), limit: 1, upcast: false, signal });
   const [after, before, { events }] = await Promise.all([stateAt(version), stateAt(base), page]);
   const event = events.find((each) => each.version === version);
   return { after, before, event, difference: difference(before.isRemoved ? after.state : before.state, after.state) };

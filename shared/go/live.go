@@ -174,8 +174,10 @@ type Filter struct {
 	From string `json:"from,omitzero"`
 	// Limit is the size of a page.
 	Limit int `json:"limit,omitzero"`
-	// Upcast gives events as their kind writes them today, so that they match the generated types.
-	Upcast bool `json:"upcast,omitzero"`
+	// Upcast gives events as their kind writes them today. That is the default, except after a cursor from before release 0.8.0.
+	Upcast bool `json:"-"`
+	// StoredForms gives events as they were stored, unless Upcast is set. They may then not match the generated types.
+	StoredForms bool `json:"-"`
 }
 
 // Position is a place in the feed.
@@ -240,7 +242,11 @@ func (c *Client) feedPage(ctx context.Context, filter Filter, position Position,
 		Cursor    string `json:"cursor,omitzero"`
 		Partition string `json:"partition,omitzero"`
 		Wait      int    `json:"wait,omitzero"`
+		Upcast    *bool  `json:"upcast,omitzero"`
 	}{Filter: filter, Cursor: position.Cursor, Wait: wait}
+	if filter.Upcast || filter.StoredForms {
+		request.Upcast = &filter.Upcast
+	}
 	if position.Partition != 0 || position.Partitions != 0 {
 		request.Partition = fmt.Sprintf("%d/%d", position.Partition, position.Partitions)
 	}

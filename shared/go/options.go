@@ -149,8 +149,11 @@ func AtVersion(version uint64) Option {
 // AtTime reads the state at a time more than a second ago.
 func AtTime(at time.Time) Option { return parameter("AtTime", inGet, "at", TimeText(at)) }
 
-// Upcast gives events as their kind writes them today, so that they match the generated types.
+// Upcast gives events as their kind writes them today. That is the default since release 0.8.0.
 func Upcast() Option { return parameter("Upcast", inHistory, "upcast", "true") }
+
+// StoredForms gives events as they were stored. They may then not match the generated types.
+func StoredForms() Option { return parameter("StoredForms", inHistory, "upcast", "false") }
 
 // After begins a history after this version.
 func After(tag Tag) Option { return Option{"After", inHistory, func(c *call) { c.setAfter(tag) }} }

@@ -37,8 +37,7 @@ pub(crate) struct Settings {
     #[serde(default)]
     view: View,
     from: Option<String>,
-    #[serde(default)]
-    upcast: bool,
+    upcast: Option<bool>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
@@ -97,8 +96,10 @@ pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<
     if view == View::States {
         (feed, name) = (feed.states(), format!("states:{kind}"));
     }
-    if upcast {
-        feed = feed.upcast();
+    match upcast {
+        Some(true) => feed = feed.upcast(),
+        Some(false) => feed = feed.stored_forms(),
+        None => {}
     }
     if !prefix.is_empty() {
         (name, feed) = (format!("{name}/{prefix}"), feed.prefix(&prefix));

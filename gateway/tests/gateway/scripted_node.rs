@@ -291,8 +291,10 @@ impl Handler for Script {
         if let Some(question) = Question::of(Role::Gateway, &incoming.payload) {
             return self.send_status(incoming, question.parts, |status| question.answer(Role::Gateway, &status));
         }
-        // It answers every caller alike.
-        if let Ok(Request::As { request, .. } | Request::Sheddable { request, .. }) = peer::decode(&incoming.payload) {
+        // It answers every caller alike, and its events have only one form.
+        while let Ok(Request::As { request, .. } | Request::Sheddable { request, .. } | Request::Upcast { request }) =
+            peer::decode(&incoming.payload)
+        {
             incoming.payload = incoming.payload.slice_ref(request);
         }
         match peer::decode(&incoming.payload).unwrap() {

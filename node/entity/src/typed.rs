@@ -21,7 +21,7 @@ use super::erased::{
     check_messages, check_size, contain, reject, write, write_state,
 };
 use super::extract::{Fields, Paths};
-use super::json::shorten;
+use super::json::{has_same_content, shorten};
 use super::memory::Weight;
 use super::shape::Shape;
 use super::signals::Signals;
@@ -255,9 +255,19 @@ impl<E: Entity> Kind for Erased<E> {
     }
 
     fn upcast_event(&self, event: &EventBody) -> Result<EventBody, Error> {
-        contain(E::KIND, "upcast", || {
+        let written = contain(E::KIND, "upcast", || {
             event::encode(&read_event::<E>(event)?).map_err(|source| Error::EventUnwritable { kind: E::KIND, source })
-        })?
+        })??;
+
+        // A `HashSet` has another order each time, but a reader that repeats an event must get the same bytes.
+        let content = |event: &EventBody| serde_json::from_slice::<Value>(&event.data).ok();
+        let is_only_reordered = written.data != event.data
+            && written.event_type == event.event_type
+            && written.data.len() == event.data.len()
+            && content(event)
+                .zip(content(&written))
+                .is_some_and(|(stored, written)| has_same_content(&stored, &written));
+        Ok(if is_only_reordered { event.clone() } else { written })
     }
 
     fn without_aliases(&self, event: &EventBody) -> Option<EventBody> {

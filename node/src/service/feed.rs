@@ -40,13 +40,12 @@ impl Service {
         let wanted = FeedFilter { cluster, selection, view, limit, bytes_max };
         let mut request = Request::new(wanted, parts.collect(), horizons, self.seams.clone());
         let (owners, given_up) = (self.owners.clone(), reply.given_up());
-        let upcasting = upcasts.then(|| self.registry());
         self.spawn_until(deadline, async move {
             let _place = place;
             match given_up.run_until_cancelled(Box::pin(request.read(wait))).await {
                 Some(Ok(())) => {
-                    if let Some(registry) = upcasting {
-                        super::upcast::feed(&registry, &mut request.parts);
+                    if upcasts {
+                        super::upcast::feed(&mut request.parts);
                     }
                     answer(&owners, &ranges, request, reply);
                 }

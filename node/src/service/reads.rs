@@ -117,11 +117,8 @@ impl Service {
             let fresh_at = polled.as_ref().map_or(begun_at, |polled| polled.fresh_at);
             let is_successor = polled.as_ref().is_ok_and(|polled| polled.is_successor(poll.after));
             let polled = match upcasts {
-                true => polled
-                    .and_then(|polled| upcast::page(&answering.reader.shard.registry(), &key, polled, user.is_some())),
-                false if user.is_some() => {
-                    polled.map(|polled| upcast::for_user(&answering.reader.shard.registry(), &key, polled))
-                }
+                true => polled.and_then(|polled| upcast::page(&answering.reader.shard, &key, polled, user.is_some())),
+                false if user.is_some() => polled.map(|polled| upcast::for_user(&answering.reader.shard, &key, polled)),
                 false => polled,
             };
             let mut polled = match user {

@@ -79,8 +79,8 @@ pub(crate) struct Parameters {
     pub(crate) partition: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     wait: Option<u64>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    upcast: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    upcast: Option<bool>,
 }
 
 /// A page of the feed. It may be empty.
@@ -164,9 +164,15 @@ impl Feed {
         self
     }
 
-    /// Gives the events as their kind writes them today, instead of their stored form.
+    /// Gives the events as their kind writes them today. That is the default, except after a cursor from before release 0.8.0.
     pub fn upcast(mut self) -> Self {
-        self.parameters.upcast = true;
+        self.parameters.upcast = Some(true);
+        self
+    }
+
+    /// Gives the events as they were stored, instead of as their kind writes them today.
+    pub fn stored_forms(mut self) -> Self {
+        self.parameters.upcast = Some(false);
         self
     }
 

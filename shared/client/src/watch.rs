@@ -85,9 +85,15 @@ impl Watch {
         self
     }
 
-    /// Gives the events as their kind writes them today, instead of their stored form.
+    /// Gives the events as their kind writes them today. That is the default since release 0.8.0.
     pub fn upcast(mut self) -> Self {
         self.subscription.call.replace_parameter("upcast", "true");
+        self
+    }
+
+    /// Gives the events as they were stored, instead of as their kind writes them today.
+    pub fn stored_forms(mut self) -> Self {
+        self.subscription.call.replace_parameter("upcast", "false");
         self
     }
 

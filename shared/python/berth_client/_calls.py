@@ -115,7 +115,8 @@ def events(session: Session, kind: str, id: str, options: HistoryOptions, wait: 
     """A page of a history, and whether it is the last."""
     options = _options.checked(options, HistoryOptions)
     after, name = _options.tag_of(options.get("after", 0))
-    parameters = [("after", after), ("history", name), ("upcast", options.get("upcast")), ("wait", wait or None)]
+    upcast = "false" if options.get("upcast") is False else options.get("upcast")
+    parameters = [("after", after), ("history", name), ("upcast", upcast), ("wait", wait or None)]
 
     def parse(head: Head, answer: Any) -> tuple[list[Event], bool]:
         known = {"kind": kind, "id": id} | ({"history": head.headers["berth-history"]} if "berth-history" in head.headers else {})
@@ -164,7 +165,7 @@ def feed_request(options: FilterOptions) -> dict[str, Any]:
 
 
 def feed_page(session: Session, request: Mapping[str, Any], cursor: str | None, wait: int) -> Operation[FeedPage]:
-    body = {name: value for name, value in {**request, "cursor": cursor, "wait": wait}.items() if value}
+    body = {name: value for name, value in {**request, "cursor": cursor, "wait": wait}.items() if value or value is False}
     call = Call("POST", "/v1/feed", body=to_json(body), wait=wait, queue=None if wait else Queue.PROMPT)
     return session.send(call, lambda _, answer: _feed_page_of(answer))
 

@@ -34,6 +34,10 @@ const RANGES_MAX: usize = 2 * 16_384;
 /// Far more than a program has kinds.
 const HORIZONS_MAX: usize = 4096;
 
+/// Among the horizons, this marks the cursor of a reader that gets upcast events by default. It is spelled like the exemption of a
+/// reserved kind, which gateways of release 0.7.0 pass on.
+const UPCAST_MARK: &str = "+berth-upcast";
+
 /// A reader's place in the feed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cursor {
@@ -98,6 +102,16 @@ impl Cursor {
             *position = rewound(*position, time_micros, &self.horizons, view);
         }
         self
+    }
+
+    pub fn with_upcast_mark(mut self) -> Self {
+        self.horizons.insert(UPCAST_MARK.to_owned(), 0);
+        self
+    }
+
+    /// Removes the mark, and returns whether the cursor had it. That of a reader which began before release 0.8.0 has none.
+    pub fn take_upcast_mark(&mut self) -> bool {
+        self.horizons.remove(UPCAST_MARK).is_some()
     }
 
     /// No event that the reader has passed is later than this.
@@ -306,6 +320,15 @@ mod tests {
         let text = "Aa642iUstokZAQRjYXJ0wI24soTpkQMCBwAAAAAAAAAAAAAAAAAAAKwCd2ZVRDMiEQDvzauJZ0UjAQAAAAAAAAAAQICAgbGE6ZEDVVVVVVVVVVUEBaqqqqqqqqpqA8CEPcCEPf________9_AAA";
         assert_eq!(Cursor::decode(text, carts()), Ok(sample()));
         assert_eq!(sample().encode(carts()), text);
+    }
+
+    #[test]
+    fn the_upcast_mark_keeps_its_spelling() {
+        let text = sample().with_upcast_mark().encode(carts());
+        let mut cursor = Cursor::decode(&text, carts()).unwrap();
+        assert_eq!(cursor.horizons.get("+berth-upcast"), Some(&0));
+        assert!(cursor.take_upcast_mark() && !sample().take_upcast_mark());
+        assert_eq!(cursor, sample());
     }
 
     #[test]

@@ -627,7 +627,7 @@ export interface Totals<Decimals extends string = never> {
 // The change feed
 
 export interface UpcastOptions {
-  /** Gives events as their kind writes them today, instead of their stored form, so that they match the generated types. */
+  /** `false` gives events as they were stored, which may not match the generated types. */
   upcast?: boolean;
 }
 

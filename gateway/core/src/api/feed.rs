@@ -114,7 +114,7 @@ impl Request {
             query_string::with_lists(query, names, ["kind"])?;
         // A text that is no number gets the message for a number that is too large.
         let number = |text: Option<String>| text.map(|text| query_string::number(&text).unwrap_or(u64::MAX));
-        let upcast = Some(parse_upcast(upcast.as_deref())?);
+        let upcast = parse_upcast(upcast.as_deref())?;
         Ok(Self {
             kind: Some(kinds),
             prefix,
@@ -163,7 +163,7 @@ impl Request {
             cursor: self.cursor.unwrap_or_default(),
             limit: self.limit,
             partition: partition.transpose()?,
-            upcasts: self.upcast.unwrap_or(false),
+            upcasts: self.upcast,
         };
         Ok((parameters, Duration::from_secs(wait)))
     }

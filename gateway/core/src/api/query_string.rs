@@ -61,7 +61,7 @@ pub(crate) fn history(query: Option<&str>) -> Result<(Page, Counted, Option<Tag>
             _ => return Err(Problem::invalid("wait must be 0 to 30 seconds")),
         },
     };
-    let upcasts = parse_upcast(upcast.as_deref())?;
+    let upcasts = parse_upcast(upcast.as_deref())?.unwrap_or(true);
     let page = Page { after, limit, bytes_max: PAGE_BYTES_MAX, consistency, wait, is_live: false, upcasts };
     Ok((page, counted, last_event_id))
 }

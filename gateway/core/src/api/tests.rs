@@ -109,6 +109,14 @@ impl Scripted {
     }
 }
 
+/// The events of scripts have only one form.
+fn without_upcast(payload: Bytes) -> Bytes {
+    match peer::decode(&payload) {
+        Ok(Question::Upcast { request }) => payload.slice_ref(request),
+        _ => payload.clone(),
+    }
+}
+
 impl Nodes for Scripted {
     fn table(&self) -> Arc<Table> {
         self.table.lock().clone()
@@ -178,8 +186,10 @@ impl Nodes for Scripted {
         });
         // Scripts answer every caller alike.
         let payload = match peer::decode(&payload) {
-            Ok(Question::As { request, .. } | Question::Sheddable { request, .. }) => payload.slice_ref(request),
-            _ => payload.clone(),
+            Ok(Question::As { request, .. } | Question::Sheddable { request, .. }) => {
+                without_upcast(payload.slice_ref(request))
+            }
+            _ => without_upcast(payload.clone()),
         };
         let n = {
             let mut asked = self.asked.lock();

@@ -46,7 +46,7 @@ pub(super) struct Call {
     /// Set if the call may last long.
     credential: Option<Arc<Credential>>,
     /// The metadata `berth-upcast`. It is no field of the requests, because Rust programs construct those.
-    pub(super) upcasts: bool,
+    pub(super) upcasts: Option<bool>,
     /// Likewise, the metadata `berth-force`.
     pub(super) is_forced: bool,
     /// Likewise, the metadata `berth-partial`.

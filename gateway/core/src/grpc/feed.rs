@@ -139,7 +139,7 @@ pub(super) fn parse(asked: FeedRequest) -> Result<(Parameters, Extent), Refusal>
         cursor: asked.cursor,
         limit: (asked.limit != 0).then_some(asked.limit.into()),
         partition: asked.partition.map(|partition| (partition.index.into(), partition.count.into())),
-        upcasts: false,
+        upcasts: None,
     };
     Ok((parameters, extent))
 }

@@ -63,7 +63,7 @@ impl<N: Nodes> Service<N> {
             consistency,
             wait: Duration::ZERO,
             is_live: true,
-            upcasts: call.upcasts,
+            upcasts: call.upcasts.unwrap_or(true),
         };
         let (counted, time, traceparent) = (Counted::In(call.history), self.left(call), &call.passed_on);
         let request = HistoryRequest {

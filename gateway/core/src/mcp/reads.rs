@@ -103,7 +103,7 @@ impl Exchange {
             consistency: Consistency::Linearizable,
             wait: Duration::ZERO,
             is_live: false,
-            upcasts: false,
+            upcasts: true,
         };
         let session = Session::none();
         let Caller { principal, session, time, traceparent } = self.caller(&session);

@@ -90,9 +90,9 @@ fn is_rfc_3339(text: &str) -> bool {
     fits(time, FORM) && (rest.eq_ignore_ascii_case(b"Z") || fits(rest, OFFSET))
 }
 
-/// Parses whether a reader wants events as their kinds write them today.
-pub(crate) fn parse_upcast(text: Option<&str>) -> Result<bool, Problem> {
-    text.map_or(Ok(false), |text| text.parse().map_err(|_| Problem::invalid("upcast must be true or false")))
+/// Parses whether a reader wants events as their kinds write them today; `None` if it does not say.
+pub(crate) fn parse_upcast(text: Option<&str>) -> Result<Option<bool>, Problem> {
+    text.map(|text| text.parse().map_err(|_| Problem::invalid("upcast must be true or false"))).transpose()
 }
 
 /// Parses whether the answer to a query may lack entities that its index cannot hold.

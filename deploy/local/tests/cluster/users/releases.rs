@@ -207,9 +207,9 @@ async fn summaries_of_earlier_releases_stay_hidden() {
     }
     for (entity, shown) in [("safe/a", json!({ "code": "91" })), ("card/a", json!({ "owner": "key:bob", "topic": "" }))]
     {
-        let stored = Caller(&cluster, "server").get(&format!("{entity}/events")).await;
+        let stored = Caller(&cluster, "server").get(&format!("{entity}/events?upcast=false")).await;
         assert!(stored["events"][0]["data"].to_string().contains(HIDDEN), "{stored}");
-        for parameters in ["", "?upcast=true"] {
+        for parameters in ["", "?upcast=false"] {
             let first = &Caller(&cluster, "bob").get(&format!("{entity}/events{parameters}")).await["events"][0];
             assert_eq!((&first["type"], &first["data"]), (&json!("berth-summary"), &shown), "{entity}{parameters}");
         }

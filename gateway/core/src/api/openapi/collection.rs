@@ -95,13 +95,7 @@ fn add_history(kind: &Description, document: &mut Value) {
     for method in ["get", "post"] {
         let mut operation = copy(kind, &document["paths"][HISTORY][method], ["History", "EventPage"]);
         let mut all = segments(kind, document);
-        all.extend(parameters(&mut operation).map(|parameter| match is_shared(parameter, "upcast") {
-            false => parameter.take(),
-            true => json!({
-                "name": "upcast", "in": "query", "required": true, "schema": { "type": "boolean" }, "example": true,
-                "description": "Set it to true. Events that an earlier release has stored have these types only in their upcast form.",
-            }),
-        }));
+        all.extend(parameters(&mut operation).map(Value::take));
         operation["parameters"] = all.into();
         document["paths"][format!("{}/events", kind.entity_path())][method] = operation;
     }

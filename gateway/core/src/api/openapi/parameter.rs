@@ -81,7 +81,7 @@ shared! {
         "The history in which `after` counts: the `Berth-History` of the last page, if it had one. `present` skips that check.",
         text().pattern(Some("^([0-9a-f]{8}|present)$")).build());
     upcast => "upcast", in_query("upcast",
-        "Gives events as their kind writes them today, instead of their stored form, so that they match the kind's description.",
+        "`false` gives events as they were stored. By default they match the kind's description, except after a feed cursor from before release 0.8.0.",
         ObjectBuilder::new().schema_type(Type::Boolean).build());
     limit => "limit", in_query("limit", "The maximum number of entries on a page.",
         number(1).maximum(Some(LIMIT_MAX as usize)).default(Some(json!(LIMIT_DEFAULT))).build());

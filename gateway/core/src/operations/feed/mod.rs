@@ -8,7 +8,7 @@ use std::time::Duration;
 use berth_shared::auth::{About, Guard, Principal, Role, Target};
 use berth_shared::problem::Code;
 use berth_shared::protocol::feed::Selection;
-use berth_shared::protocol::feed_cursor::Filter;
+use berth_shared::protocol::feed_cursor::{Cursor, Filter};
 use berth_shared::protocol::message::SUMMARY;
 use berth_shared::seam::Seams;
 use tokio_util::sync::CancellationToken;
@@ -48,6 +48,7 @@ pub(crate) struct Page {
 pub(crate) struct Follower<N> {
     reading: Reading<N>,
     filter: Filter,
+    upcasts_by_default: bool,
     seams: Seams,
     principal: Principal,
     /// What the previous page has told the reader.
@@ -125,7 +126,7 @@ impl<N: Nodes> ChangeFeed<N> {
     ) -> Result<Follower<N>, Problem> {
         authorize(&self.guard, principal, Role::Read, Target::Anything, about)?;
         let upcasts = parameters.upcasts;
-        let Checked { kinds, prefix, view, limit, filter, start } =
+        let Checked { kinds, prefix, view, limit, filter, start, upcasts_by_default } =
             parameters.check(self.forward.seams.clock.wall_micros())?;
 
         let mut selection = Selection::default();
@@ -145,10 +146,19 @@ impl<N: Nodes> ChangeFeed<N> {
             selection.kinds.insert(kind, readable);
         }
 
+        let upcasts = upcasts.unwrap_or(upcasts_by_default);
         let wanted = FeedQuery { selection, view, upcasts, limit, traceparent: traceparent.to_owned() };
         let reading = Reading::new(self.forward.clone(), wanted, start);
         let (seams, principal) = (self.forward.seams.clone(), principal.clone());
-        Ok(Follower { reading, filter, seams, principal, cursor: String::new(), is_caught_up: false })
+        Ok(Follower {
+            reading,
+            filter,
+            upcasts_by_default,
+            seams,
+            principal,
+            cursor: String::new(),
+            is_caught_up: false,
+        })
     }
 }
 
@@ -188,10 +198,15 @@ impl<N: Nodes> Follower<N> {
         }
         Ok(Page {
             events: page.events,
-            cursor: page.cursor.encode(self.filter),
+            cursor: self.encode(page.cursor),
             is_caught_up: page.is_caught_up,
             restored_micros: page.restored_micros,
         })
+    }
+
+    fn encode(&self, cursor: Cursor) -> String {
+        let cursor = if self.upcasts_by_default { cursor.with_upcast_mark() } else { cursor };
+        cursor.encode(self.filter)
     }
 
     fn problem(&self, failure: Failure) -> Problem {
@@ -216,7 +231,7 @@ impl<N: Nodes> Follower<N> {
                 // Readers undo their events after this time. Here all of them have survived.
                 let time_micros = self.seams.clock.wall_micros().max(resume.latest_micros());
                 let problem = Problem::new(Code::HistoryChanged, detail).with_forgotten(kinds);
-                problem.with_resume(time_micros, Some(resume.encode(self.filter)))
+                problem.with_resume(time_micros, Some(self.encode(resume)))
             }
             Failure::Broken(Break::After { time_micros, resume }) => {
                 let detail = format!(
@@ -224,7 +239,7 @@ impl<N: Nodes> Follower<N> {
                      cursor has given you from after that time, then continue with the cursor in resume",
                     format_time(time_micros)
                 );
-                let resume = resume.map(|cursor| cursor.encode(self.filter));
+                let resume = resume.map(|cursor| self.encode(cursor));
                 Problem::new(Code::HistoryChanged, detail).with_resume(time_micros, resume)
             }
         }
@@ -253,7 +268,7 @@ fn delayed(delay: Delay) -> Problem {
         Delay::Unreadable(key) => Problem::new(
             Code::Internal,
             format!(
-                "the feed needs the state of {key} or its upcast events, but its owner cannot read its history; finish a rolling update, repair the kind, erase the entity for good, or read only other kinds"
+                "the feed needs the state of {key} or its upcast events, but its owner cannot read its history; finish a rolling update, repair the kind, erase the entity for good, or read only other kinds, or events with upcast=false"
             ),
         ),
     }

@@ -30,8 +30,8 @@ pub(crate) struct Parameters {
     pub(crate) limit: Option<u64>,
     /// The number of the partition, from 0, and the number of partitions.
     pub(crate) partition: Option<(u64, u64)>,
-    /// True for the events as their kinds write them today. Cursors do not depend on it.
-    pub(crate) upcasts: bool,
+    /// True for the events as their kinds write them today. `None` leaves that to the cursor.
+    pub(crate) upcasts: Option<bool>,
 }
 
 /// Parameters that are valid.
@@ -44,6 +44,8 @@ pub(crate) struct Checked {
     pub(super) limit: usize,
     pub(super) filter: Filter,
     pub(super) start: Start,
+    /// False for a reader that began before release 0.8.0, and may rely on the stored forms.
+    pub(super) upcasts_by_default: bool,
 }
 
 impl Parameters {
@@ -78,10 +80,11 @@ impl Parameters {
         let filter = Filter::new(&kinds, &prefix, view);
         // A cursor takes precedence, because a stream reconnects with its first URL.
         let mut start = beginning(&from, hashes, now_micros)?;
+        let mut upcasts_by_default = true;
         if !cursor.is_empty() {
-            start = continuation(&cursor, filter, hashes, view)?;
+            (start, upcasts_by_default) = continuation(&cursor, filter, hashes, view)?;
         }
-        Ok(Checked { kinds, prefix, view, limit: limit as usize, filter, start })
+        Ok(Checked { kinds, prefix, view, limit: limit as usize, filter, start, upcasts_by_default })
     }
 }
 
@@ -89,16 +92,17 @@ pub(crate) fn invalid_partition() -> Problem {
     Problem::invalid("partition must be like 3/16: a number from 0, and a greater number of partitions, at most 1024")
 }
 
-/// Parses `cursor`, which may be followed by `@` and a time to go back to.
-fn continuation(text: &str, filter: Filter, hashes: Hashes, view: View) -> Result<Start, Problem> {
+/// Parses `cursor`, which may be followed by `@` and a time to go back to. Also returns whether it has the upcast mark.
+fn continuation(text: &str, filter: Filter, hashes: Hashes, view: View) -> Result<(Start, bool), Problem> {
     let (cursor, time) = text.split_once('@').map_or((text, None), |(cursor, time)| (cursor, Some(time)));
     let cursor = Cursor::decode(cursor, filter).and_then(|cursor| cursor.narrowed(hashes));
-    let cursor = cursor.map_err(|error| Problem::invalid(error.to_string()))?;
-    let Some(time) = time else { return Ok(Start::At(cursor)) };
+    let mut cursor = cursor.map_err(|error| Problem::invalid(error.to_string()))?;
+    let is_marked = cursor.take_upcast_mark();
+    let Some(time) = time else { return Ok((Start::At(cursor), is_marked)) };
     let time = parse_timestamp(time).ok_or_else(|| {
         Problem::invalid("after @, the cursor needs a time as in RFC 3339, such as 2026-01-31T12:00:00Z")
     })?;
-    Ok(Start::Rewound(cursor.rewound(u64::try_from(time.as_microsecond()).unwrap_or(0), view)))
+    Ok((Start::Rewound(cursor.rewound(u64::try_from(time.as_microsecond()).unwrap_or(0), view)), is_marked))
 }
 
 /// Parses `from`.

@@ -16,6 +16,7 @@ use berth_shared::protocol::tags::History;
 use berth_shared::seam::{BootInstant, Seams};
 use tokio::sync::Notify;
 
+use crate::Shard;
 use crate::reads::presence::Presence;
 use crate::reads::reader::Reader;
 use crate::state::waiting::Watcher;
@@ -101,6 +102,10 @@ pub struct Request {
 impl RangeScan {
     pub fn new(reader: Option<Reader>, hashes: Hashes, position: Option<Position>) -> Self {
         Self { reader, hashes, position, entries: Vec::new(), status: Status::Unread, restored_micros: None }
+    }
+
+    pub fn shard(&self) -> Option<Arc<Shard>> {
+        self.reader.as_ref().map(|reader| reader.shard.clone())
     }
 
     /// The term in which this node owns the shard, if it holds the lease and none of the hashes has left the shard.
