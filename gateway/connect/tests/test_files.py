@@ -40,6 +40,16 @@ class Files(unittest.TestCase):
     def flow(self, *lines):
         return Connector(self.berth, "\n".join([f"[flows.{self.name}]", *lines]))
 
+    def adding(self, options: str = "", steps: str = ADD) -> Connector:
+        """A flow from the test's folder to commands. `options` continue the table of its source."""
+        return self.flow(f'from = [{{ files = "{self.folder}"{options} }}]', steps, TO_COMMANDS)
+
+    def read_first_file(self, options: str = "") -> None:
+        """Runs the flow until a line has taken effect."""
+        with self.adding(options) as connector:
+            until("the first file is read", self.added)
+            self.assertEqual(connector.stop(), 0)
+
     def added(self):
         return [event["data"]["by"] for event in self.berth.history("counter", self.name)]
 
@@ -101,14 +111,11 @@ class Files(unittest.TestCase):
         self.assertEqual(written(), [1, 2, 3, 4, 5])
 
     def test_a_new_file_must_have_the_columns_of_the_steps(self):
-        source = f'from = [{{ files = "{self.folder}" }}]'
         save(self.folder / "1.csv", f"ID;By\n{self.name};1\n")
-        with self.flow(source, ADD, TO_COMMANDS) as connector:
-            until("the first file is read", self.added)
-            self.assertEqual(connector.stop(), 0)
+        self.read_first_file()
         save(self.folder / "2.csv", f"id;by;Paid\n{self.name};2;yes\n")
         save(self.folder / "3.csv", f"id;by;due\n{self.name};3;yes\n")
-        with self.flow(source, ADD.replace("[", """[{ jq = 'select(.paid != "no")' }, """, 1), TO_COMMANDS) as connector:
+        with self.adding(steps=ADD.replace("[", """[{ jq = 'select(.paid != "no")' }, """, 1)) as connector:
             until("the third file stops the flow", lambda: '3.csv: line 1: the column "paid"' in connector.log())
         self.assertEqual(self.added(), [1, 2])
 
@@ -144,7 +151,7 @@ class Files(unittest.TestCase):
     def test_a_compressed_file_is_not_read_again(self):
         first = f"id;by\n{self.name};1\n"
         save(self.folder / "a.csv", first)
-        with self.flow(f'from = [{{ files = "{self.folder}" }}]', ADD, TO_COMMANDS):
+        with self.adding():
             until("the file is read", self.added)
             save(self.folder / "a.csv.gz", gzip.compress(f"{first}{self.name};2\n".encode()))
             (self.folder / "a.csv").unlink()
@@ -152,19 +159,30 @@ class Files(unittest.TestCase):
         self.assertEqual(self.added(), [1, 2])
 
     def test_known_records_under_a_new_name_stop_the_flow(self):
-        source, first = f'from = [{{ files = "{self.folder}" }}]', f"id;by\n{self.name};1\n"
+        first = f"id;by\n{self.name};1\n"
         save(self.folder / "a.csv", f"{first}{self.name};2\n")
         save(self.folder / "b.csv", f"{first}{self.name};3\n")
         save(self.folder / "c.csv", f"{first}{self.name};2\n{self.name};4\n".replace(";", ","))
-        with self.flow(source, ADD, TO_COMMANDS) as connector:
+        with self.adding() as connector:
             until("the third file stops the flow", lambda: re.search("c.csv repeats .* from a.csv", connector.log()))
             self.assertEqual((connector.stop(), self.added()), (0, [1, 2, 1, 3]))
-        with self.flow(source.replace(" }", ", repeats = true }"), ADD, TO_COMMANDS):
+        with self.adding(", repeats = true"):
             until("the third file is read", lambda: self.added() == [1, 2, 1, 3, 1, 2, 4])
+
+    def test_a_shorter_copy_of_a_grown_file_stops_the_flow(self) -> None:
+        lines = ["id;by\n", *(f"{self.name};{by}\n" for by in range(1, 8))]
+        save(self.folder / "a.csv", "".join(lines[:2]))
+        with self.adding() as connector:
+            until("the first line is read", self.added)
+            save(self.folder / "a.csv", "".join(lines))
+            until("the other lines are read", lambda: len(self.added()) == 7)
+            save(self.folder / "b.csv", "".join(lines[:6]))
+            until("the copy stops the flow", lambda: re.search("b.csv repeats .* from a.csv", connector.log()))
+        self.assertEqual(self.added(), list(range(1, 8)))
 
     def test_a_renamed_flow_does_not_send_its_files_again(self):
         save(self.folder / "a.csv", f"id;by\n{self.name};1\n")
-        with self.flow(f'from = [{{ files = "{self.folder}" }}]', ADD, TO_COMMANDS) as connector:
+        with self.adding() as connector:
             until("the file is read", self.added)
         with Connector(self.berth, connector.config.read_text().replace(f"flows.{self.name}", "flows.renamed")) as renamed:
             until("the flow stops", lambda: f"a.csv repeats the records that the flow {self.name} has read" in renamed.log())
@@ -183,7 +201,7 @@ class Files(unittest.TestCase):
         for name in ("0.csv~", "0.csv.BAK", "0.csv.filepart", "#0.csv#"):
             save(self.folder / name, whole)
         save(path, whole[:-3])
-        with self.flow(f'from = [{{ files = "{self.folder}" }}]', ADD, TO_COMMANDS) as connector:
+        with self.adding() as connector:
             until("the flow waits for the rest", lambda: "the last line has no end" in connector.log())
             self.assertRegex(connector.log(), r"(?s)complete = true.*a\.csv.*line\W+2")
             until("the lag grows", lambda: connector.metric("berth_connect_lag_seconds") >= 1)
@@ -192,14 +210,11 @@ class Files(unittest.TestCase):
         self.assertEqual(self.added(), [1200])
 
     def test_complete_files_need_no_last_line_end(self):
-        source = f'from = [{{ files = "{self.folder}", complete = true }}]'
         save(self.folder / "a.csv", f"id;by\n{self.name};1")
-        with self.flow(source, ADD, TO_COMMANDS) as connector:
-            until("the line is read", self.added)
-            self.assertEqual(connector.stop(), 0)
+        self.read_first_file(", complete = true")
         # A line that has been read holds no later file back, and JSON shows by itself that it is whole.
         save(self.folder / "b.ndjson", f'{{"id": "{self.name}", "by": 2}}')
-        with self.flow(source.replace("true", "false"), ADD, TO_COMMANDS):
+        with self.adding():
             until("the second file is read", lambda: self.added() == [1, 2])
 
     def test_a_killed_source_has_one_effect_in_a_database(self):

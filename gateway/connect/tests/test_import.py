@@ -108,6 +108,15 @@ class Import(Case):
         self.succeeds(*words)
         self.assertEqual(self.amounts("a"), [1, 2, 1, 3, 4, 1, 2, 4])
 
+    def test_a_shorter_copy_needs_a_name(self) -> None:
+        lines = ["id,command,cents\n", "@a,open,\n", *(f"@a,deposit,{cents}\n" for cents in range(1, 7))]
+        whole = self.file("".join(lines))
+        self.succeeds("import", whole, "--jq", ACCOUNTS)
+        for count in (2, 6):
+            refusal = self.fails("import", self.file("".join(lines[:count]), "part.csv"), "--jq", ACCOUNTS)
+            self.assertIn(f'its first lines repeat those of the import "{whole.name}"', refusal)
+        self.assertEqual(self.amounts("a"), list(range(1, 7)))
+
     def test_standard_input_and_gzip_have_one_effect(self):
         packed = gzip.compress(f"id,command,cents\n{self.prefix}a,open,\n{self.prefix}a,deposit,5\n".encode())
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use serde_json::value::to_raw_value;
 
 use super::growing::Growing;
-use super::{Options, Row, Rows, gzip};
+use super::{Beginning, Options, Row, Rows, gzip};
 use crate::driver::{Error, PAGE_BYTES, Page, Record, Sequence, Unreadable};
 
 pub(super) struct Cursor {
@@ -69,10 +69,17 @@ impl Cursor {
         if self.hasher.count() == 0 { String::new() } else { self.hasher.finalize().to_hex()[..32].to_owned() }
     }
 
-    /// Passes the first readable record, and returns the digest.
-    pub(super) fn pass_first(&mut self) -> String {
-        while self.hasher.count() == 0 && self.next_if(|_| true).is_some() {}
-        self.digest()
+    /// Reads the first readable records of a file that has just been opened.
+    pub(super) fn beginning(mut self) -> Beginning {
+        let mut beginning = Beginning::default();
+        while !beginning.is_full()
+            && let Some(row) = self.next_if(|_| true)
+        {
+            if row.value.is_ok() {
+                beginning.add(|| self.digest());
+            }
+        }
+        beginning
     }
 
     /// Passes the records up to number `last`, or up to an error.

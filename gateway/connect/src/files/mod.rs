@@ -27,7 +27,7 @@ mod write;
 
 use std::path::Path;
 
-pub(crate) use catalogue::Catalogue;
+pub(crate) use catalogue::{Beginning, Catalogue};
 pub(crate) use draft::{Draft, folder_of, unnamed};
 pub(crate) use ending::doubtful_line;
 use rows::{Delimiter, Encoding, Flaw, RECORD_BYTES_MAX};

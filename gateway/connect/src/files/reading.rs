@@ -178,24 +178,24 @@ impl Reading {
     }
 }
 
-/// Lists the file's ledger under its first record. Fails if the file `is_new`, and begins with all that the flow has read of another
-/// one. Returns false if it is gone, or no longer has so many `bytes`.
+/// Lists the file's ledger under its first record. Fails if the file `is_new`, and repeats the beginning of another one, or all that
+/// the flow has read of that. Returns false if it is gone, or no longer has so many `bytes`.
 async fn enter_in_catalogue(files: &Files, path: &Path, bytes: u64, name: &str, is_new: bool) -> Result<bool, Error> {
-    let opened = path.to_owned();
-    let options = files.options.clone();
-    let begun = blocking(move || {
-        let cursor = Cursor::open(&opened, bytes, &options, "")?;
-        Ok::<_, Error>(cursor.map(|mut cursor| (cursor.pass_first(), cursor)))
-    });
-    let Some((first, mut cursor)) = begun.await? else { return Ok(false) };
-    if first.is_empty() {
+    let open = || {
+        let path = path.to_owned();
+        let options = files.options.clone();
+        blocking(move || Cursor::open(&path, bytes, &options, ""))
+    };
+    let Some(cursor) = open().await? else { return Ok(false) };
+    let beginning = blocking(move || cursor.beginning()).await;
+    if beginning.is_empty() {
         return Ok(true);
     }
 
-    let mut catalogues = vec![Catalogue::load(&files.client, &format!("{}/", files.flow), &first).await?];
+    let mut catalogues = vec![Catalogue::load(&files.client, &format!("{}/", files.flow), &beginning).await?];
     // A renamed flow finds its earlier files here, unless its role covers only its own entities.
     if let Some(effects) = &files.effects {
-        match Catalogue::load(&files.client, &format!("effects.{effects}/"), &first).await {
+        match Catalogue::load(&files.client, &format!("effects.{effects}/"), &beginning).await {
             Err(error) if error.is_forbidden() => {}
             shared => catalogues.push(shared?),
         }
@@ -209,14 +209,14 @@ async fn enter_in_catalogue(files: &Files, path: &Path, bytes: u64, name: &str, 
             earlier.extend(ledger.filter(|ledger| ledger.claimed > 0).map(|ledger| (other.clone(), ledger)));
         }
     }
-    earlier.sort_by_key(|(_, ledger)| ledger.claimed);
-    let repeated = blocking(move || {
-        earlier.into_iter().find(|(_, ledger)| {
-            cursor.pass(ledger.claimed);
-            cursor.digest() == ledger.digest
-        })
-    });
-    if let Some((other, _)) = repeated.await {
+
+    let mut others = earlier.iter().map(|(other, _)| other);
+    let mut repeated = others.find(|other| catalogues.iter().any(|it| it.has_same_beginning(other))).cloned();
+    if repeated.is_none() && !earlier.is_empty() {
+        let Some(cursor) = open().await? else { return Ok(false) };
+        repeated = blocking(move || find_contained(cursor, earlier)).await;
+    }
+    if let Some(other) = repeated {
         let flow = other.split('/').next().unwrap_or_default();
         let former = other.rsplit('/').next().unwrap_or_default();
         return Err(Error::Fatal(format!(
@@ -233,6 +233,15 @@ async fn enter_in_catalogue(files: &Files, path: &Path, bytes: u64, name: &str, 
         }
     }
     Ok(true)
+}
+
+/// The name of a ledger with all of whose records the cursor's file begins. Blocks.
+fn find_contained(mut cursor: Cursor, mut earlier: Vec<(String, Ledger)>) -> Option<String> {
+    earlier.sort_by_key(|(_, ledger)| ledger.claimed);
+    earlier.into_iter().find_map(|(name, ledger)| {
+        cursor.pass(ledger.claimed);
+        (cursor.digest() == ledger.digest).then_some(name)
+    })
 }
 
 /// The number of the last record of a file that the flow has handed out.

@@ -67,9 +67,9 @@ pub(crate) async fn run(arguments: Arguments, client: Client) -> anyhow::Result<
         input.inspect()?;
         // A wrong address shows here soonest.
         cluster.lineage().await?;
-        match repetition::first_command(&input).await? {
-            Some(first) if is_named => Ok(repetition::note(&first, &name, &client).await?),
-            Some(first) => repetition::check(&input, &first, &name, &client).await,
+        match repetition::beginning(&input).await? {
+            Some(beginning) if is_named => Ok(repetition::note(&beginning, &name, &client).await?),
+            Some(beginning) => repetition::check(&input, &beginning, &name, &client).await,
             None => Ok(()),
         }
     };

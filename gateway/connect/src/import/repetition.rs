@@ -9,23 +9,38 @@ use berth_client::Client;
 use super::digests::Digests;
 use super::ledger::Ledger;
 use super::scan::{Input, Selection};
-use crate::files::Catalogue;
 use crate::files::store::{self, Store};
+use crate::files::{Beginning, Catalogue};
 
-/// Returns a digest of the file's first command, if it has one.
-pub(super) async fn first_command(input: &Arc<Input>) -> anyhow::Result<Option<String>> {
+/// Reads the file's first commands, if it has any.
+pub(super) async fn beginning(input: &Arc<Input>) -> anyhow::Result<Option<Beginning>> {
     let mut scan = input.scan(Selection::all());
-    while let Some(line) = scan.next().await? {
-        if let Some((key, _)) = line.commands.iter().flatten().next() {
-            return Ok(Some(format!("{:016x}", key.digest)));
+    let mut beginning = Beginning::default();
+    let mut sum = 0_u64;
+    while !beginning.is_full() {
+        let line = match scan.next().await {
+            Ok(Some(line)) => line,
+            Err(error) if beginning.is_empty() => return Err(error),
+            // The import reports an error once it has sent the lines before it.
+            Ok(None) | Err(_) => break,
+        };
+        for (key, _) in line.commands.iter().flatten() {
+            sum = sum.wrapping_add(key.digest);
+            beginning.add(|| format!("{sum:016x}"));
         }
     }
-    Ok(None)
+    Ok((!beginning.is_empty()).then_some(beginning))
 }
 
-/// Fails if an import is new, and begins with all the commands of another one. Otherwise it notes the import for later checks.
-pub(super) async fn check(input: &Arc<Input>, first: &str, name: &str, client: &Client) -> anyhow::Result<()> {
-    let catalogue = match Catalogue::load(client, "", first).await {
+/// Fails if an import is new, and repeats the beginning of another one, or all its commands. Otherwise it notes the import for later
+/// checks.
+pub(super) async fn check(
+    input: &Arc<Input>,
+    beginning: &Beginning,
+    name: &str,
+    client: &Client,
+) -> anyhow::Result<()> {
+    let catalogue = match Catalogue::load(client, "", beginning).await {
         Err(error) if error.is_forbidden() => bail!("{error}. A credential for only some imports needs a --name"),
         catalogue => catalogue?,
     };
@@ -34,10 +49,17 @@ pub(super) async fn check(input: &Arc<Input>, first: &str, name: &str, client: &
         for other in catalogue.others(name) {
             earlier.extend(load(client, other).await?.map(|ledger| (other.as_str(), ledger)));
         }
+        let begun = earlier.iter().map(|(other, _)| *other).rfind(|other| catalogue.has_same_beginning(other));
         if let Some(other) = find_repeated(input, earlier).await? {
             bail!(
                 "it repeats the commands of the import {other:?}. To send only the lines that are new, add --name {other:?}. \
                  To run all of them again, add --name {name:?}"
+            );
+        }
+        if let Some(other) = begun {
+            bail!(
+                "its first lines repeat those of the import {other:?}. Remove the lines that have been imported. To run all of \
+                 them again, add --name {name:?}"
             );
         }
     }
@@ -45,8 +67,8 @@ pub(super) async fn check(input: &Arc<Input>, first: &str, name: &str, client: &
 }
 
 /// Notes an import whose name the user has chosen. The credential may be limited to that name.
-pub(super) async fn note(first: &str, name: &str, client: &Client) -> Result<(), store::Error> {
-    match async { Catalogue::load(client, "", first).await?.add(name).await }.await {
+pub(super) async fn note(beginning: &Beginning, name: &str, client: &Client) -> Result<(), store::Error> {
+    match async { Catalogue::load(client, "", beginning).await?.add(name).await }.await {
         Err(error) if error.is_forbidden() => Ok(()),
         noted => noted,
     }
