@@ -16,7 +16,7 @@ from changes.world import ROLES, World
 from harness import WAIT_SECONDS_MAX, until
 
 # These members of an answer depend on times, versions, shards or repeated attempts.
-IGNORED = {"version", "time", "session", "lag", "cursor", "caughtUp", "idempotencyKey", "replayed", "note"}
+IGNORED = {"version", "time", "session", "lag", "cursor", "caughtUp", "outdated", "idempotencyKey", "replayed", "note"}
 # A summary is compared with the state after its last entry, but it may also cover the events that finish an entity.
 UNFINISHED = {"finished": False, "wanted": None, "email": None, "rung": False}
 

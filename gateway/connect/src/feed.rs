@@ -1,6 +1,9 @@
 //! Berth's feed as a source. Its partitions are named `INDEX/COUNT`. A position is a cursor, or `@` and the time to begin at. The
 //! runner keeps the cursors in a consumer group, so pages need no acknowledgement. A reader that has caught up waits for
 //! `changes.rs` instead of a long poll.
+//!
+//! A release can change states without an event, so a mirror's reader begins again once its pages are `outdated`. That is a property
+//! of the cursor, so it survives a crash. During a rolling update it recurs until all owners have the same code.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -10,9 +13,11 @@ use berth_shared::key::parent_kind;
 use berth_shared::protocol::feed::Hashes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
+use tokio::time::Instant;
 
 use crate::changes::{Changes, Subscription};
 use crate::driver::{BoxFuture, Context, Error, Incidents, Invalid, Json, Page, Reader, Record, Reply, Source, Unfit};
+use crate::mirror::Mirror;
 
 const CHECK_DEADLINE: Duration = Duration::from_secs(3);
 /// Bounds the time until an outage is logged and counted. The runner then tries again.
@@ -22,6 +27,8 @@ const LIMIT_MAX: usize = 1000;
 const IDLE_WAIT: Duration = Duration::from_secs(20);
 /// After so many of those it asks anyway, which keeps its cursor recent.
 const IDLE_PAGES_MAX: u32 = 5;
+/// The least time between two refills of a mirror's partition.
+const REFILL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Follows Berth's answer for a kind that it does not know, as after a restore to a time before its deployment.
 pub(crate) const UNKNOWN_KIND_REMEDY: &str = "If a restore has removed the kind, deploy it again. Until then, set `paused = true` in \
@@ -55,6 +62,8 @@ struct FeedSource {
     kind: String,
     prefix: String,
     view: View,
+    /// True for a mirror of all states, and not only of those that have changed since some time.
+    refills: bool,
     changes: Changes,
     incidents: Incidents,
 }
@@ -66,6 +75,9 @@ struct FeedReader {
     /// The cursor of the last page, if that had caught up.
     caught_up_at: Option<String>,
     idle_pages: u32,
+    /// The partition without a position.
+    beginning: Feed,
+    refilled_at: Option<Instant>,
 }
 
 /// The fields of an event that identify it, and that tell whether earlier ones are missing.
@@ -119,7 +131,8 @@ pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<
         }
     }
     let (changes, incidents) = (context.changes.clone(), context.incidents.clone());
-    Ok(Box::new(FeedSource { name, feed, kind, prefix, view, changes, incidents }))
+    let refills = context.mirror == Mirror::Yes && matches!(from.as_deref(), None | Some("start"));
+    Ok(Box::new(FeedSource { name, feed, kind, prefix, view, refills, changes, incidents }))
 }
 
 /// Classifies Berth's answer to a check of the setting `key`.
@@ -156,6 +169,7 @@ impl Source for FeedSource {
                 .filter(|(index, count)| index < count)
                 .ok_or_else(|| Error::Fatal(format!("the feed has no partition {partition}")))?;
             let feed = self.feed.clone().partition(index, count).wait(Duration::ZERO).deadline(READ_DEADLINE);
+            let beginning = feed.clone();
             let feed = match position.map(|position| position.strip_prefix('@').ok_or(position)) {
                 Some(Ok(time)) => feed.from_time(time),
                 Some(Err(cursor)) => feed.cursor(cursor),
@@ -163,7 +177,14 @@ impl Source for FeedSource {
             };
             let subscription = self.changes.subscribe(&self.kind, &self.prefix, Hashes::part(index, count));
             let source = Self { feed, ..self.clone() };
-            Ok(Box::new(FeedReader { source, subscription, caught_up_at: None, idle_pages: 0 }) as Box<dyn Reader>)
+            Ok(Box::new(FeedReader {
+                source,
+                subscription,
+                caught_up_at: None,
+                idle_pages: 0,
+                beginning,
+                refilled_at: None,
+            }) as Box<dyn Reader>)
         })
     }
 
@@ -214,9 +235,27 @@ impl Reader for FeedReader {
                 self.source.incidents.restored(time);
             }
             (self.caught_up_at, self.idle_pages) = (page.caught_up.then(|| page.cursor.clone()), 0);
+            // Not before it has caught up, or it might miss the deletion of an entity that is forgotten meanwhile.
+            if page.outdated && page.caught_up {
+                self.refill();
+            }
             let records = page.events.into_iter().map(|event| self.source.record(event)).collect::<Result<_, _>>()?;
             Ok(Page { records, position: Some(page.cursor), caught_up: page.caught_up, ..Page::default() })
         })
+    }
+}
+
+impl FeedReader {
+    fn refill(&mut self) {
+        if self.source.refills && self.refilled_at.is_none_or(|time| time.elapsed() >= REFILL_INTERVAL) {
+            tracing::info!(
+                source = self.source.name,
+                "a release has changed the states, so a partition reads them again"
+            );
+            self.source.feed = self.beginning.clone();
+            self.caught_up_at = None;
+            self.refilled_at = Some(Instant::now());
+        }
     }
 }
 
@@ -291,7 +330,8 @@ mod tests {
             let metrics = Metrics::new(&[]).unwrap();
             incidents.observe(&metrics);
             let [name, kind, prefix] = Default::default();
-            let source = FeedSource { name, feed: client.feed(), kind, prefix, view, changes, incidents };
+            let source =
+                FeedSource { name, feed: client.feed(), kind, prefix, view, refills: false, changes, incidents };
             let removed = json!({ "earlierEventsRemoved": true });
             for (event_type, data) in [
                 ("added", &removed),

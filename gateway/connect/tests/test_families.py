@@ -34,6 +34,41 @@ def banks():
     return berth
 
 
+def test_a_mirror_gets_the_new_default_of_a_release() -> None:
+    berth = Berth(node_settings=SETTINGS)
+    file = folder("notes") / "notes.db"
+
+    def release(fields: str, initial: str) -> None:
+        members = f"state: t.object({{ {fields} }}), initial: {{ {initial} }}, commands: {{ add: t.object({{}}) }}"
+        code = """
+            events: { added: t.object({}) },
+            evolve: { added: (state) => state },
+            decide: { add: () => ({ events: [{ type: "added", data: {} }] }) },
+        """
+        upload(berth, {"note.js": f"import {{ kind, t }} from 'berth'; export default kind({{ name: 'note', {members}, {code} }});"})
+
+    def mirrored() -> list[object]:
+        with contextlib.closing(sqlite3.connect(file, timeout=30)) as database:
+            return [json.loads(state) for (state,) in database.execute("select state from notes")]
+
+    release("text: t.string()", "text: ''")
+    for number in range(20):
+        berth.command("note", str(number), "add", {})
+    flow = f'[flows.notes]\nfrom = [{{ feed = "note", view = "states" }}]\nto = {{ sqlite = "{file}", table = "notes" }}'
+    connector = Connector(berth, flow)
+    with connector:
+        until("the table is filled", lambda: connector.metric("berth_connect_records_written_total") == 20)
+        assert mirrored() == [{"text": ""}] * 20
+        assert connector.stop() == 0
+
+    # A reader that is idle would take up to two minutes to ask.
+    release("text: t.string(), stars: t.integer({ default: 3 })", "text: '', stars: 3")
+    with connector:
+        until("all rows have the default", lambda: mirrored() == [{"text": "", "stars": 3}] * 20)
+        berth.command("note", "0", "add", {})
+        until("each state has come once more", lambda: connector.metric("berth_connect_records_written_total") == 21)
+
+
 class Bank(unittest.TestCase):
     def setUp(self):
         self.berth, self.bank, self.file, self.versions = banks(), unique("bank"), folder("bank") / "bank.db", 0

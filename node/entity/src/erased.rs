@@ -112,6 +112,11 @@ pub trait Kind: fmt::Debug + Send + Sync {
     /// Decides a command. If that produces no events, the returned state is the given one.
     fn decide(&self, state: &State, command: &Command, context: &Context<'_>) -> Result<Verdict, Error>;
 
+    /// A number that changes with each release that may change states without an event, as a new default does.
+    fn state_form(&self) -> u32 {
+        self.shape().map_or(self.state_version(), |shape| shape.0)
+    }
+
     /// True if an integer that overflows in the kind's code wraps, instead of failing the command.
     fn wraps_integers(&self) -> bool {
         false

@@ -1,10 +1,11 @@
 //! Answers gateways that read the change feed in many shards, and names the owners of the shards that this node does not own.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::part;
 use berth_shared::problem::Code;
-use berth_shared::protocol::feed::{self, Answer, Body, Hashes, Range, Read, Selection};
+use berth_shared::protocol::feed::{self, Answer, Body, Hashes, Horizons, Range, Read, Selection};
 use berth_shared::protocol::message::Response;
 use berth_shared::protocol::peer::Reply;
 use berth_shared::seam::BootInstant;
@@ -15,10 +16,11 @@ use crate::entity::script::shown_slice;
 use crate::record::metadata::{self, Fields};
 use crate::shard::derived::Definitions;
 use crate::shard::reads::feed::{Entry, FeedFilter, RangeScan, Request, Status};
+use crate::shard::reads::reader::Reader;
 
 impl Service {
     pub(super) fn feed(&self, read: Read<'_>, upcasts: bool, deadline: BootInstant, reply: Reply) {
-        let Read { cluster, selection, view, horizons, ranges, limit, bytes_max, wait_millis, .. } = read;
+        let Read { cluster, selection, view, mut horizons, ranges, limit, bytes_max, wait_millis, .. } = read;
         if !ranges.iter().all(|range| latest_part(&self.owners, range).is_some()) {
             return refuse(reply, Code::InvalidRequest, OTHER_SHARDS);
         }
@@ -29,6 +31,9 @@ impl Service {
             && let Err((code, detail)) = self.check_selection(&selection, &self.program.newest().definitions)
         {
             return refuse(reply, code, &detail);
+        }
+        if view == feed::View::States {
+            note_forms(&mut horizons, readers.iter().flatten(), &selection);
         }
         let wait = Duration::from_millis(wait_millis.min(feed::WAIT_MILLIS_MAX).into());
         let Ok(place) = self.poll_permit(wait) else { return refuse(reply, Code::Overloaded, TOO_MANY_POLLS) };
@@ -99,6 +104,16 @@ struct Texts<'a> {
     /// By entry.
     causes: Vec<Fields<'a>>,
     progress: String,
+}
+
+/// Lets a reader of states notice a release that has changed them without an event. Each shard follows a deployment by itself.
+fn note_forms<'a>(horizons: &mut Horizons, readers: impl Iterator<Item = &'a Reader>, selection: &Selection) {
+    let mut registries: Vec<_> = readers.map(|reader| reader.shard.registry()).collect();
+    registries.dedup_by(|one, other| Arc::ptr_eq(one, other));
+    for registry in registries {
+        let selected = registry.iter().filter(|kind| !selection.prefixes(kind.name()).is_empty());
+        feed::note_forms(horizons, selected.fold(0, |sum, kind| sum.wrapping_add(kind.state_form())));
+    }
 }
 
 fn answer(owners: &Owners, ranges: &[Range], request: Request, reply: Reply) {

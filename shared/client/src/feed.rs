@@ -96,6 +96,9 @@ pub struct FeedPage {
     /// Set if the cursor has passed a restore or a recovery, which may have lost events after this time (RFC 3339). If you have
     /// processed later events than those before your cursor, read their entities again.
     pub restored_to: Option<String>,
+    /// True if a release may have changed [states](Feed::states) that you have read. Begin again at the start to get them anew.
+    #[serde(default)]
+    pub outdated: bool,
 }
 
 /// A page whose events are still JSON text, for readers that pass them on.
@@ -107,6 +110,8 @@ pub struct RawFeedPage {
     pub cursor: String,
     pub caught_up: bool,
     pub restored_to: Option<String>,
+    #[serde(default)]
+    pub outdated: bool,
 }
 
 /// An event in the feed.

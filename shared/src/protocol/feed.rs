@@ -78,6 +78,12 @@ pub const EXEMPTION: &str = "+";
 /// that had returned by then. It is spelled like the exemption of a reserved kind.
 pub const EXEMPTED_AT: &str = "+berth-at";
 
+/// The name under which the [`Horizons`] of a reader of states have a digest of the kinds' forms, as its first owner had them. This
+/// and the next are spelled like exemptions too, so that all releases pass them on.
+const FORMS: &str = "+berth-forms";
+/// Among the horizons of a reader of states once any owner has had other forms.
+pub const OUTDATED: &str = "+berth-outdated";
+
 /// Some hashes of one shard, and the reader's place in them. If any has left the shard in a split, the result is [`RangeAnswer::NotOwner`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Range {
@@ -255,6 +261,13 @@ pub fn event_bytes(content_bytes: usize) -> usize {
 /// The name under which [`Horizons`] have the [`EXEMPTION`] for a kind.
 pub fn exemption_of(kind: &str) -> String {
     format!("{EXEMPTION}{kind}")
+}
+
+/// Notes the digest of the forms in which an owner serves states.
+pub fn note_forms(horizons: &mut Horizons, digest: u32) {
+    if *horizons.entry(FORMS.to_owned()).or_insert(digest.into()) != u64::from(digest) {
+        horizons.insert(OUTDATED.to_owned(), 0);
+    }
 }
 
 /// Adds the horizons and the exemptions of a node's answer to those of its reader.

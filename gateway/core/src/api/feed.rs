@@ -183,7 +183,7 @@ fn message(page: &Page) -> Bytes {
 }
 
 /// `{"events":[{"kind","id","version","history"?,"type","time","principal"?,"causation"?,"traceparent"?,"data"}],"cursor",
-/// "restoredTo"?,"caughtUp"}`
+/// "restoredTo"?,"outdated"?,"caughtUp"}`
 fn json(page: &Page) -> Bytes {
     let bytes = page.events.iter().map(FeedEvent::bytes).sum::<usize>();
     let mut out = BytesMut::with_capacity(PAGE_OVERHEAD_BYTES + page.cursor.len() + bytes);
@@ -212,6 +212,7 @@ fn json(page: &Page) -> Bytes {
         out.put_slice(b"\",\"restoredTo\":\"");
         put_time(&mut out, time_micros);
     }
-    out.put_slice(if page.is_caught_up { b"\",\"caughtUp\":true}" } else { b"\",\"caughtUp\":false}" });
+    out.put_slice(if page.is_outdated { b"\",\"outdated\":true" } else { b"\"" });
+    out.put_slice(if page.is_caught_up { b",\"caughtUp\":true}" } else { b",\"caughtUp\":false}" });
     out.freeze()
 }

@@ -45,6 +45,8 @@ pub struct ScriptKind {
     /// Set once a decision has asked for an entity of this kind, so that workers get [notes](Self::note) about them.
     pub(super) is_asked_for: AtomicBool,
     initial: State,
+    /// A digest of `defaults`, or 0 without any.
+    state_form: u32,
     description: Bytes,
     access: Option<Arc<Access>>,
     signals: Option<Signals>,
@@ -113,10 +115,16 @@ impl ScriptKind {
         let access = access.map(versioned).transpose()?;
         let initial = definition.initial_json.clone().unwrap_or_else(|| definition.initial.to_string());
         let initial = Stored::new(initial.into(), definition.state_version);
+        let defaults: BTreeMap<u32, Vec<Filled>> =
+            definition.versions_with_defaults().map(|it| (it, definition.defaults(it))).collect();
+        let filled: Vec<&Filled> = defaults.values().flatten().collect();
+        let state_form =
+            if filled.is_empty() { 0 } else { xxhash_rust::xxh3::xxh3_64(&serde_json::to_vec(&filled)?) as u32 };
         Ok(Self {
             name,
             schemas,
-            defaults: definition.versions_with_defaults().map(|it| (it, definition.defaults(it))).collect(),
+            defaults,
+            state_form,
             definition: definition.clone(),
             code: code.clone(),
             newer: newer.clone(),
@@ -276,6 +284,10 @@ impl Kind for ScriptKind {
 
     fn script(&self) -> Option<&ScriptKind> {
         Some(self)
+    }
+
+    fn state_form(&self) -> u32 {
+        self.state_form
     }
 
     fn description(&self) -> &Bytes {

@@ -194,3 +194,21 @@ async fn a_reaction_needs_its_kind() {
     let error = cluster.run(0).await.unwrap_err().to_string();
     assert!(error.contains("cart") && error.contains("it has a reaction"), "{error}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn readers_of_states_hear_of_other_code() {
+    let nodes = TestCluster::nodes(1).shards(1).configure(|config| config.feed.kinds = vec!["*".to_owned()]);
+    let mut cluster = nodes.with_gateway().start().await;
+    super::add(&mut cluster.gateway().await, "a", "first").await;
+    let first = cluster.get("/v1/feed?view=states").await.json();
+    let next = format!("/v1/feed?view=states&cursor={}", first["cursor"].as_str().unwrap());
+    assert_eq!(cluster.get(&next).await.json()["outdated"], Value::Null);
+
+    cluster.stop(0).await;
+    cluster.kinds = Registry::new().add(Renamed::<true>).unwrap();
+    cluster.start().await;
+    cluster.pass(5).await;
+    assert_eq!(cluster.get(&next).await.json()["outdated"], true);
+    let anew = cluster.get("/v1/feed?view=states").await.json();
+    assert_eq!((&anew["outdated"], &anew["events"][0]["data"]), (&Value::Null, &json!(1)));
+}

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use berth_shared::auth::{About, Guard, Principal, Role, Target};
 use berth_shared::problem::Code;
-use berth_shared::protocol::feed::Selection;
+use berth_shared::protocol::feed::{OUTDATED, Selection};
 use berth_shared::protocol::feed_cursor::{Cursor, Filter};
 use berth_shared::protocol::message::SUMMARY;
 use berth_shared::seam::Seams;
@@ -41,6 +41,8 @@ pub(crate) struct Page {
     pub(crate) is_caught_up: bool,
     /// Set if the cursor has passed a recovery or restore, which may have lost events after this time.
     pub(crate) restored_micros: Option<u64>,
+    /// True if a release may have changed states that the reader has got.
+    pub(crate) is_outdated: bool,
 }
 
 /// Reads the pages of one reader.
@@ -198,6 +200,7 @@ impl<N: Nodes> Follower<N> {
         }
         Ok(Page {
             events: page.events,
+            is_outdated: page.cursor.horizons.contains_key(OUTDATED),
             cursor: self.encode(page.cursor),
             is_caught_up: page.is_caught_up,
             restored_micros: page.restored_micros,

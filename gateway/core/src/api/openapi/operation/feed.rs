@@ -34,6 +34,9 @@ struct FeedPage {
     /// Present if the cursor has passed a restore or recovery, which may have lost events after this time (RFC 3339).
     #[serde(skip_serializing_if = "Option::is_none")]
     restored_to: Option<String>,
+    /// Present if a release may have changed states that the reader has got. Begin again without a cursor to get them anew.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    outdated: Option<bool>,
 }
 
 /// An event with its entity. The data of a `berth-summary` is the entity's state, and a `berth-deleted` deletes the entity. Versions
