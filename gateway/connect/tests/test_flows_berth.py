@@ -3,6 +3,7 @@
 import hashlib
 import re
 import shutil
+import signal
 import unittest
 from datetime import datetime
 
@@ -13,7 +14,7 @@ from support import PROGRAMS, Program, folder
 from test_flows import STOPPED
 
 from chaos.servers import Certificates
-from harness import HOST, ask, free_port, until
+from harness import HOST, Node, ask, free_port, until
 
 
 class OwnCluster(unittest.TestCase):
@@ -53,29 +54,27 @@ class OwnCluster(unittest.TestCase):
                 self.assertEqual(connector.metric(STOPPED), 0)
 
     def test_resume_repeats_all_partitions_after_one_time(self):
-        place = folder("archive")
-        archive, earlier = place / "now", place / "earlier"
-        archive.mkdir()
-        settings = {"BERTH_ARCHIVE__URL": str(archive), "BERTH_ARCHIVE__RESTORE": "latest", "BERTH_ARCHIVE__INTERVAL": "1s"}
-        with Berth(shards=2, node_settings=settings) as berth:
-            flow, [node] = test_flows.Flow(berth), berth.nodes
+        # A restore names one time for all shards. Only a recovery cuts each of them at its own last write.
+        with Berth(nodes=3, shards=2) as berth:
+            flow = test_flows.Flow(berth)
+            survivor, *lost = berth.nodes
             connector = flow.connector("{time, by: .data.by}")
             amounts = list(range(1, 25))
+            # Without this node, each write needs the survivor.
+            self.assertEqual(lost[0].stop(signal.SIGINT), 0)
             flow.add(*amounts)
-            self.assertEqual(node.stop(), 0)
-            shutil.copytree(archive, earlier)
-            node.start()
+            berth.start()
+            self.assertEqual(survivor.stop(signal.SIGINT), 0)
             flow.add(*range(41, 65))
             with connector:
                 until("the table has all events", lambda: len(flow.results()) == 48)
                 self.assertEqual(connector.stop(), 0)
 
-            berth.kill_all()
-            berth.nodes[0].wipe()
-            shutil.rmtree(archive)
-            earlier.rename(archive)
-            berth.start()
-            until("the feed is built", lambda: berth.call("GET", "/v1/feed")[0] == 200)
+            for node in lost:
+                node.kill()
+            survivor.start()
+            until("all shards are recovered", lambda: recover(survivor))
+            until("the feed is served", lambda: berth.call("GET", "/v1/feed")[0] == 200)
 
             resumed = connector.run("resume", flow.name)
             self.assertEqual(resumed.returncode, 0, resumed.stderr)
@@ -133,6 +132,19 @@ class OwnCluster(unittest.TestCase):
                 dead_letters = {{ folder = "failed" }}
             """
             self.assertIn("write:berth-import:copy/", Connector(flow.berth, copy, {**variables, "BERTH_TOKEN": keys["sender"]}).refusal())
+
+
+def recover(survivor: Node) -> bool:
+    """Recovers the two shards and the system shard, once the node offers all of them."""
+    answer = ask(survivor.admin, "GET", "/v1/recovery")
+    offered = [shard for shard in answer.json()["shards"] if shard["confirm"]] if answer.status == 200 else []
+    if len(offered) < 3:
+        return False
+
+    for shard in offered:
+        recovered = ask(survivor.admin, "POST", f"/v1/recovery/{shard['shard']}", {"confirm": shard["confirm"]})
+        assert recovered.status == 200, recovered.body
+    return True
 
 
 def principals(flow):
