@@ -103,24 +103,31 @@ impl Condition {
         Ok(Self { field: field.to_owned(), operator, value: value.to_owned() })
     }
 
-    /// The condition itself, or for `in` one for each value of its JSON array. One of them must hold.
+    /// The condition itself, or for `in` one for each value of its list. One of them must hold.
     pub(super) fn alternatives(&self) -> Result<Vec<Self>, Problem> {
         let Self { field, operator: Operator::In, value: list } = self else { return Ok(vec![self.clone()]) };
-        // The values stay text, because a double would round a long decimal.
-        let is_valid = |values: &Vec<&RawValue>| {
-            (1..=IN_VALUES_MAX).contains(&values.len())
-                && values.iter().all(|value| !value.get().starts_with(['[', '{']))
-        };
-        let values = serde_json::from_str(list).ok().filter(is_valid).ok_or_else(|| {
+        let values = json_values(list).or_else(|| bare_values(list));
+        let values = values.filter(|values| (1..=IN_VALUES_MAX).contains(&values.len())).ok_or_else(|| {
             Problem::invalid(format!(
-                r#"in takes a JSON array of 1 to {IN_VALUES_MAX} values, such as ["open","paid"], but has {list:?}"#
+                r#"in takes a JSON array of 1 to {IN_VALUES_MAX} values, such as ["open","paid"], or the same without quotes, but has {list:?}"#
             ))
         })?;
-        Ok(values
-            .iter()
-            .map(|value| Self { field: field.clone(), operator: Operator::In, value: value.get().to_owned() })
-            .collect())
+        let alternative = |value: &str| Self { field: field.clone(), operator: Operator::In, value: value.to_owned() };
+        Ok(values.into_iter().map(alternative).collect())
     }
+}
+
+/// The values stay text, because a double would round a long decimal.
+fn json_values(list: &str) -> Option<Vec<&str>> {
+    let values: Vec<&RawValue> = serde_json::from_str(list).ok()?;
+    values.into_iter().map(|value| Some(value.get()).filter(|text| !text.starts_with(['[', '{']))).collect()
+}
+
+/// The values of a list such as `[open,paid]`. A URL may not contain quotes, so it needs no escapes in this form.
+fn bare_values(list: &str) -> Option<Vec<&str>> {
+    let is_bare = |value: &&str| !value.is_empty() && !value.contains(['"', '\'', '[', ']', '{', '}']);
+    let values = list.strip_prefix('[')?.strip_suffix(']')?.split(',');
+    values.map(|value| Some(value.trim()).filter(is_bare)).collect()
 }
 
 impl Paging {
