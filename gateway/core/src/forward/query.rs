@@ -3,9 +3,10 @@
 use std::cmp::Ordering;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{self, AtomicU32};
 
 use berth_shared::ids::ShardId;
-use berth_shared::key::EntityKey;
+use berth_shared::key::{self, EntityKey};
 use berth_shared::part::Part;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{Consistency, ReadPosition, Request, Response};
@@ -48,7 +49,7 @@ pub(crate) struct Rows<'a> {
 }
 
 /// The other users for whom rows are read, and the view in which they are read.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Sharing<'a> {
     pub(crate) viewers: Vec<Viewer<'a>>,
     pub(crate) view: Option<ViewId>,
@@ -177,18 +178,23 @@ impl Shapes {
 }
 
 impl<N: Nodes> Forward<N> {
-    /// Reads one page. It may be short or empty, but it always ends beyond `paging.after`.
+    /// Reads one page. It may be short or empty, but it always ends beyond `paging.after`. It has each shard at one moment.
     pub(crate) async fn query(&self, rows: Rows<'_>, paging: &Paging) -> Result<(Page, Sources), Failure> {
-        let encode = |parts: &[PartRead]| {
-            let (selection, paging) = (rows.selection(parts), paging.clone());
-            let request = match rows.includes {
-                None => query::Request::Page { selection, paging },
-                Some(includes) => query::Request::PageWith { selection, paging, includes: includes.clone() },
-            };
-            rows.encode(request)
-        };
+        // Each entity without a parent has a shard by its own hash, so each node has about its share of any page.
+        let mut asks_for_shares = key::parent_kind(rows.kind).is_none();
         let mut pauses = 0;
         loop {
+            let least_limit = AtomicU32::new(paging.limit);
+            let encode = |parts: &[PartRead]| {
+                let limit = if asks_for_shares { share_of(paging.limit, parts) } else { paging.limit };
+                least_limit.fetch_min(limit, atomic::Ordering::Relaxed);
+                let (selection, paging) = (rows.selection(parts), Paging { limit, ..paging.clone() });
+                let request = match rows.includes {
+                    None => query::Request::Page { selection, paging },
+                    Some(includes) => query::Request::PageWith { selection, paging, includes: includes.clone() },
+                };
+                rows.encode(request)
+            };
             let (mut pages, mut sources, mut shapes) = (Vec::new(), Sources::new(), Shapes::default());
             let mut gather = |response: Response<'_>, _: &Bytes| {
                 let (page, included) = match shapes.note(rows.decode(response)?) {
@@ -207,11 +213,21 @@ impl<N: Nodes> Forward<N> {
             };
             self.scatter(scatter(rows, &encode, false), &mut gather).await?;
             shapes.check()?;
-            if pages.iter().all(|page| page.more_after.as_ref() != Some(&paging.after)) {
-                return Ok((together(pages, paging), sources));
+            if pages.iter().any(|page| page.more_after.as_ref() == Some(&paging.after)) {
+                // A node has run out of time before its first row, so nothing is known to come first.
+                self.rest(&mut pauses, rows.deadline).await;
+                continue;
             }
-            // A node has run out of time before its first row, so nothing is known to come first.
-            self.rest(&mut pauses, rows.deadline).await;
+
+            // If a node's share has ended the page early, all are asked for a whole one.
+            let shares = least_limit.load(atomic::Ordering::Relaxed) as usize..paging.limit as usize;
+            let at_share = pages.iter().filter(|page| shares.contains(&page.entities.len()));
+            let ends: Vec<_> = at_share.filter_map(|page| page.more_after.clone()).collect();
+            let page = together(pages, paging);
+            if page.entities.len() >= shares.end || page.more_after.as_ref().is_none_or(|end| !ends.contains(end)) {
+                return Ok((page, sources));
+            }
+            asks_for_shares = false;
         }
     }
 
@@ -308,6 +324,13 @@ fn scatter<'a>(
 ) -> Scatter<'a> {
     let family = query::ancestor_of(rows.kind, rows.conditions).map(|ancestor| ancestor.hash64());
     Scatter { family, consistency: rows.consistency, encode, is_long, deadline: rows.deadline }
+}
+
+/// The number of a page's entities that these parts hardly ever exceed: their mean share, and over three standard deviations.
+fn share_of(limit: u32, parts: &[PartRead]) -> u32 {
+    let millionths: u64 = parts.iter().map(|(part, _)| 1_000_000 / u64::from(part.count())).sum();
+    let mean = (u64::from(limit) * millionths).div_ceil(1_000_000);
+    u32::try_from(mean + 3 * mean.isqrt() + 4).map_or(limit, |share| share.min(limit))
 }
 
 /// Compares two keys in the order of the page.

@@ -13,7 +13,7 @@ pub mod fuzz;
 mod tests;
 mod totals;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use berth_types::field_path::FieldPath;
 pub use berth_types::index::{
@@ -161,6 +161,7 @@ pub struct Page {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Match {
     /// Its position in the index.
+    #[serde(serialize_with = "put_bytes", deserialize_with = "copy_bytes")]
     pub key: Vec<u8>,
     pub id: String,
     pub version: Version,
@@ -204,4 +205,13 @@ pub struct ListedStates<'a> {
     pub listed: Listed<'a>,
     /// For each entity, its state at the listed version as JSON. `None` if it cannot be read.
     pub states: Vec<Option<&'a str>>,
+}
+
+/// Writes the same bytes as for any list, but all at once.
+fn put_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(bytes)
+}
+
+fn copy_bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+    <&[u8]>::deserialize(deserializer).map(<[u8]>::to_vec)
 }

@@ -73,6 +73,11 @@ impl<'a> Parts<'a> {
         }
         rest.is_empty().then_some(parts)
     }
+
+    /// Copies the value of a field. It is not checked again, so the row must be one that the store has verified.
+    pub fn value(&self, place: usize) -> Value {
+        Value::from_valid_bytes(self.fields[place])
+    }
 }
 
 /// Decodes a key into the values of its `on` fields and the id. `None` if it is no key of such an index.

@@ -104,10 +104,30 @@ fn long_text_is_cut_and_still_differs() {
     assert_eq!(Value::text(&whole).to_json(), json!(whole));
 }
 
+proptest! {
+    #[test]
+    fn a_number_is_valid_if_it_encodes_to_itself(
+        is_negative: bool,
+        exponent in prop_oneof![0_u16..60, 1070_u16..1145, 2090_u16..2105],
+        groups in prop::collection::vec(prop_oneof![Just(0_u8), Just(64_u8), 0_u8..128], 1..10),
+    ) {
+        let mask = if is_negative { 0xFF } else { 0 };
+        let fraction = groups.iter().enumerate().map(|(place, group)| group << 1 | u8::from(place + 1 < groups.len()));
+        let mut bytes = vec![if is_negative { 4 } else { 6 }];
+        bytes.extend(exponent.to_be_bytes().into_iter().chain(fraction).map(|byte| byte ^ mask));
+
+        let again = Number::decode(&bytes).map(|number| Value::new(&Scalar::Number(number)));
+        prop_assert_eq!(Value::from_bytes(&bytes), again.filter(|again| again.as_bytes() == bytes));
+    }
+}
+
 #[test]
 fn bytes_that_no_value_has_are_refused() {
     let padded = [6, 4, 0x32, 1, 0];
     let early_cut = [&[7, 0x63, 1][..], &[0; 16]].concat();
+    let uncut = [&[7][..], &[0x63; TEXT_BYTES_MAX + 1], &[0]].concat();
+    let half_character = [7, 0xc5, 0];
+    assert_eq!([Value::from_bytes(&uncut), Value::from_bytes(&half_character)], [None, None]);
     for bytes in
         [&[][..], &[0], &[8], &[1, 1], &[6, 4], &[6, 0xff, 0xff, 0], &padded, &[7, 0x63], &[7, 0xff, 0], &early_cut]
     {

@@ -21,7 +21,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::field_path::FieldPath;
 
@@ -48,7 +48,7 @@ const EXPONENT_BIAS: i32 = 1074;
 /// Groups of seven bits in the 63 bits of a fraction.
 const GROUPS_MAX: usize = 9;
 
-/// An encoded value. Its order is that of the index. It is serialized as its encoding; [`Self::scalar`] gives the form for JSON.
+/// An encoded value. Its order is that of the index. It is serialized as the bytes of its encoding; [`Self::scalar`] gives the form for JSON.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Value(Vec<u8>);
 
@@ -133,13 +133,7 @@ impl Value {
     /// `None` unless the bytes are exactly the encoding of one value.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (_, []) = Self::split(bytes)? else { return None };
-        let value = Self(bytes.to_vec());
-        let is_valid = match value.is_cut() {
-            true => value.text_bytes().is_some_and(|start| is_start_of_text(&start)),
-            false if value.is_list() => Self::elements(bytes).all(|element| Self::from_bytes(element).is_some()),
-            false => Self::new(&value.scalar()) == value,
-        };
-        is_valid.then_some(value)
+        is_valid(bytes).then(|| Self(bytes.to_vec()))
     }
 
     /// Splits the encoding of the first value from the bytes after it. It checks only the length.
@@ -204,10 +198,14 @@ impl Value {
             Some(&FALSE) => Scalar::Boolean(false),
             Some(&TRUE) => Scalar::Boolean(true),
             Some(&TEXT) => {
-                let bytes = self.text_bytes().unwrap_or_default();
-                // The cut may have divided a character.
-                let text = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
-                Scalar::Text(if self.is_cut() { format!("{text}…") } else { text.to_owned() }.into())
+                let mut text = String::from_utf8(self.text_bytes().unwrap_or_default()).unwrap_or_else(|error| {
+                    // The cut has divided a character.
+                    error.as_bytes().utf8_chunks().next().map_or_default(|chunk| chunk.valid().to_owned())
+                });
+                if self.is_cut() {
+                    text.push('…');
+                }
+                Scalar::Text(text.into())
             }
             _ => Number::decode(&self.0).map_or(Scalar::Null, Scalar::Number),
         }
@@ -229,7 +227,12 @@ impl Value {
     }
 
     pub fn is_null(&self) -> bool {
-        self.0 == [NULL]
+        Self::is_encoded_null(&self.0)
+    }
+
+    #[inline]
+    pub fn is_encoded_null(bytes: &[u8]) -> bool {
+        bytes == [NULL]
     }
 
     pub fn is_list(&self) -> bool {
@@ -263,8 +266,7 @@ impl Value {
     }
 
     fn text_bytes(&self) -> Option<Vec<u8>> {
-        let shifted = self.0.strip_prefix(&[TEXT])?;
-        Some(shifted.iter().map_while(|byte| byte.checked_sub(TEXT_SHIFT)).collect())
+        self.0.starts_with(&[TEXT]).then(|| shifted_text(&self.0).iter().map(|byte| byte - TEXT_SHIFT).collect())
     }
 }
 
@@ -280,9 +282,56 @@ fn list_length(bytes: &[u8]) -> Option<usize> {
     }
 }
 
-/// True for the first [`TEXT_BYTES_MAX`] bytes of some text.
-fn is_start_of_text(start: &[u8]) -> bool {
-    start.len() == TEXT_BYTES_MAX && std::str::from_utf8(start).err().is_none_or(|error| error.error_len().is_none())
+/// True if bytes that [`Value::split`] has returned are those that encoding their value would give.
+fn is_valid(bytes: &[u8]) -> bool {
+    match bytes[0] {
+        NEGATIVE | POSITIVE => is_valid_number(bytes),
+        TEXT => is_valid_text(bytes),
+        LIST => Value::elements(bytes).all(is_valid),
+        _ => true,
+    }
+}
+
+fn is_valid_number(bytes: &[u8]) -> bool {
+    let Some((exponent, mantissa)) = magnitude(bytes) else { return false };
+    let fraction_bits = 63 - mantissa.trailing_zeros().cast_signed();
+
+    let is_integer = (fraction_bits..64).contains(&exponent);
+    let is_double = exponent <= 1023 && fraction_bits <= (exponent + EXPONENT_BIAS).min(52);
+    // The tag and the exponent take three bytes.
+    let is_shortest = bytes.len() == 3 + fraction_bits.unsigned_abs().div_ceil(7).max(1) as usize;
+    (is_integer || is_double) && is_shortest
+}
+
+fn is_valid_text(bytes: &[u8]) -> bool {
+    let shifted = shifted_text(bytes);
+    let is_cut = bytes[1 + shifted.len()] == TEXT_CUT;
+    if shifted.len() > TEXT_BYTES_MAX || (is_cut && shifted.len() < TEXT_BYTES_MAX) {
+        return false;
+    }
+
+    let mut buffer = [0; TEXT_BYTES_MAX];
+    buffer.iter_mut().zip(shifted).for_each(|(byte, shifted)| *byte = shifted - TEXT_SHIFT);
+    // The cut may have divided a character.
+    std::str::from_utf8(&buffer[..shifted.len()]).err().is_none_or(|error| is_cut && error.error_len().is_none())
+}
+
+/// The bytes of an encoded text between its tag and its end.
+fn shifted_text(bytes: &[u8]) -> &[u8] {
+    &bytes[1..bytes.iter().position(|byte| *byte < TEXT_SHIFT).unwrap_or(bytes.len())]
+}
+
+/// The exponent of an encoded number other than zero, and its digits from the highest bit on. `None` for other types.
+#[inline]
+fn magnitude(bytes: &[u8]) -> Option<(i32, u64)> {
+    let [tag @ (NEGATIVE | POSITIVE), high, low, groups @ ..] = bytes else { return None };
+    let mask = if *tag == NEGATIVE { 0xFF } else { 0 };
+
+    let mut mantissa = 1_u64 << 63;
+    for (place, group) in groups.iter().take(GROUPS_MAX).enumerate() {
+        mantissa |= u64::from((group ^ mask) >> 1) << (56 - 7 * place);
+    }
+    Some((i32::from(u16::from_be_bytes([high ^ mask, low ^ mask])) - EXPONENT_BIAS, mantissa))
 }
 
 impl Scalar<'_> {
@@ -312,18 +361,12 @@ impl Number {
     /// bits are integers.
     #[inline]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (mask, sign) = match *bytes.first()? {
+        let sign = match *bytes.first()? {
             ZERO => return Some(Self::Integer(0)),
-            POSITIVE => (0, 1_i8),
-            NEGATIVE => (0xFF, -1),
-            _ => return None,
+            NEGATIVE => -1_i8,
+            _ => 1,
         };
-        let [_, high, low, groups @ ..] = bytes else { return None };
-        let exponent = i32::from(u16::from_be_bytes([high ^ mask, low ^ mask])) - EXPONENT_BIAS;
-        let mut mantissa = 1_u64 << 63;
-        for (place, group) in groups.iter().take(GROUPS_MAX).enumerate() {
-            mantissa |= u64::from((group ^ mask) >> 1) << (56 - 7 * place);
-        }
+        let (exponent, mantissa) = magnitude(bytes)?;
         if let Ok(exponent @ 0..64) = u32::try_from(exponent)
             && mantissa.trailing_zeros() >= 63 - exponent
         {
@@ -381,14 +424,32 @@ impl fmt::Debug for Value {
 
 impl Serialize for Value {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.0.serialize(serializer)
+        serializer.serialize_bytes(&self.0)
     }
 }
 
 impl<'de> Deserialize<'de> for Value {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let bytes = Vec::<u8>::deserialize(deserializer)?;
-        Self::from_bytes(&bytes).ok_or_else(|| serde::de::Error::custom("the bytes are not an encoded value"))
+        deserializer.deserialize_bytes(Encoding)
+    }
+}
+
+/// Reads a value from bytes, or from the array of numbers that stands for them in JSON.
+struct Encoding;
+
+impl<'de> de::Visitor<'de> for Encoding {
+    type Value = Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an encoded value")
+    }
+
+    fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Value, E> {
+        Value::from_bytes(bytes).ok_or_else(|| E::custom("the bytes are not an encoded value"))
+    }
+
+    fn visit_seq<A: de::SeqAccess<'de>>(self, numbers: A) -> Result<Value, A::Error> {
+        self.visit_bytes(&Vec::<u8>::deserialize(de::value::SeqAccessDeserializer::new(numbers))?)
     }
 }
 

@@ -10,6 +10,9 @@ use serde::Serialize;
 use crate::operations::parse::format_time;
 use crate::operations::staleness::Lag;
 
+/// Room for the fields of most rows, so that their text need not grow.
+const OBJECT_BYTES: usize = 96;
+
 /// A result, and how current it is.
 #[derive(Debug)]
 pub(crate) struct Answer<T> {
@@ -70,10 +73,16 @@ enum Shown {
 }
 
 impl Entity {
-    /// The fields are the declared ones, as the state has them.
-    pub(super) fn of(history: Option<History>, found: wire::Match, layout: &Layout) -> Self {
-        let value = |field| Some((field, Shown::of(field, found.fields.get(layout.stored().position(field)?)?)));
-        let fields = Some(object(layout.declared().fields().filter_map(value)));
+    /// The declared fields, which are shown as the state has them, each with its place in a row.
+    pub(super) fn shown_fields(layout: &Layout) -> Vec<(&str, usize)> {
+        layout.declared().fields().filter_map(|field| Some((field, layout.stored().position(field)?))).collect()
+    }
+
+    /// `fields` are the [shown ones](Self::shown_fields).
+    pub(super) fn of(history: Option<History>, found: wire::Match, fields: &[(&str, usize)]) -> Self {
+        let values =
+            fields.iter().filter_map(|&(field, place)| Some((field, Shown::of(field, found.fields.get(place)?))));
+        let fields = Some(object(values));
         Self { id: found.id, version: found.version, history, fields, state: found.state.map(Bytes::from) }
     }
 }
@@ -120,7 +129,7 @@ impl Shown {
 
 /// A JSON object with these members, in this order.
 fn object<'a>(members: impl Iterator<Item = (&'a str, Shown)>) -> String {
-    let mut json = Vec::new();
+    let mut json = Vec::with_capacity(OBJECT_BYTES);
     // Text and finite numbers always serialize.
     let _ = serde::Serializer::collect_map(&mut serde_json::Serializer::new(&mut json), members);
     String::from_utf8(json).unwrap_or_default()

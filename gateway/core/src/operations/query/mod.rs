@@ -158,11 +158,12 @@ impl Request for QueryRequest {
                 included.sort_by(|(one, _), (other, _)| one.cmp(other));
                 included
             });
+            let fields = Entity::shown_fields(reading.layout);
             let found = FoundPage {
                 entities: page
                     .entities
                     .into_iter()
-                    .map(|found| Entity::of(history(&self.kind, &found.id), found, reading.layout))
+                    .map(|found| Entity::of(history(&self.kind, &found.id), found, &fields))
                     .collect(),
                 included,
                 next: page.more_after.map(|key| match &self.through {

@@ -11,7 +11,7 @@ use berth_shared::entity_permits::root_of;
 use berth_shared::key::{self, EntityKey};
 use berth_shared::protocol::query::row::{Parts, Row};
 use berth_shared::protocol::query::{
-    self, Condition, Definition, Filter, Includes, Operator, STORED_FIELDS_MAX, Selection, Value,
+    self, Condition, Definition, Filter, Includes, Operator, STORED_FIELDS_MAX, Selection,
 };
 
 use super::long_texts::{LongTexts, ROWS_PER_STATE};
@@ -234,8 +234,8 @@ impl Scan {
     /// Decodes a row that was visited, with the fields of the requested index.
     pub(super) fn decode(&self, row: Row) -> Result<query::Match, store::Error> {
         let decoded = Parts::of(&row.key, &row.value, self.on, self.with).and_then(|parts| {
-            let fields = self.places.iter().map(|place| Value::from_bytes(parts.fields[*place]));
-            Some((std::str::from_utf8(parts.id).ok()?.to_owned(), parts.version, fields.collect::<Option<_>>()?))
+            let fields = self.places.iter().map(|place| parts.value(*place));
+            Some((std::str::from_utf8(parts.id).ok()?.to_owned(), parts.version, fields.collect()))
         });
         let (id, version, fields) = decoded.ok_or_else(|| damaged(&row.key))?;
         Ok(query::Match { key: row.key, id, version, fields, state: None })

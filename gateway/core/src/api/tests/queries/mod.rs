@@ -51,6 +51,28 @@ fn assert_refused(answer: &Answer, status: u16, code: &str, cause: &str) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn nodes_send_about_their_share_of_a_page() {
+    // In the second case, all of the page is on the first node.
+    for (is_skewed, rows_sent) in [(false, 100..170), (true, 400..470)] {
+        let world = World::new(&[by_total()]);
+        let total = |id: &str, number: u32| {
+            let is_on_first = EntityKey::new("cart", id).unwrap().shard(64).0.is_multiple_of(3);
+            if is_skewed && !is_on_first { number + 1000 } else { number }
+        };
+        let mut carts: Vec<_> =
+            (0..600).map(|number| (total(&format!("c{number}"), number), format!("c{number}"))).collect();
+        carts.sort();
+        world.lock().carts =
+            carts.iter().map(|(total, id)| (id.clone(), json!({ "status": "open", "total": total }))).collect();
+
+        let page = get(&World::gateway(&world), &format!("{CARTS}?order=total")).await;
+        assert!(ids(&page).iter().eq(carts[..100].iter().map(|(_, id)| id)), "{:?}", ids(&page));
+        let sent = world.lock().rows_sent;
+        assert!(rows_sent.contains(&sent), "{sent}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_page_has_the_fields_of_its_index_and_on_request_the_states() {
     let api = World::gateway(&World::new(&[by_total()]));
     let answer = get(&api, &format!("{CARTS}?where=total:eq:40&include=state")).await;

@@ -26,6 +26,8 @@ pub(super) struct World {
     pub(super) down: Vec<u64>,
     /// The node and the selection of each request for a page or totals.
     pub(super) asked: Vec<(u64, Selection)>,
+    /// The number of rows in all pages that nodes have sent.
+    pub(super) rows_sent: usize,
 }
 
 pub(super) fn index(on: &[&str], with: &[&str]) -> CatalogIndex {
@@ -43,6 +45,7 @@ impl World {
             rows_max: usize::MAX,
             down: Vec::new(),
             asked: Vec::new(),
+            rows_sent: 0,
         }))
     }
 
@@ -98,7 +101,13 @@ impl World {
             }
             (_, wire::Request::Catalog { .. } | wire::Request::PageWith { .. }) => unreachable!(),
         };
-        reply(&Reply::Query(answer))
+        if let wire::Answer::Page(page) = &answer {
+            self.rows_sent += page.entities.len();
+        }
+        match question {
+            Question::SharedQuery { .. } => reply(&Reply::SharedQuery { answer, refused: Vec::new() }),
+            _ => reply(&Reply::Query(answer)),
+        }
     }
 
     /// The node's rows within the range of the conditions, ascending. A replica lags by as many milliseconds as its number.
