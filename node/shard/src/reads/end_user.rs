@@ -25,7 +25,7 @@ use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::protocol::access::{Additions, User};
 use berth_shared::protocol::message::{Consistency, Moment};
-use berth_shared::protocol::query::{Definition, Selection, ancestor_of, ancestor_of_prefix};
+use berth_shared::protocol::query::{Condition, Definition, Selection, ancestor_of, ancestor_of_prefix};
 use berth_shared::seam::BootInstant;
 
 use crate::Shard;
@@ -65,9 +65,12 @@ enum Sight {
 struct Pending {
     ancestor: EntityKey,
     index: Definition,
-    /// See [`Range::fixed`].
-    fixed: Vec<(String, String)>,
+    /// There is at least one alternative.
+    fixed: Vec<Fixed>,
 }
+
+/// The leading fields of an index that a query fixes, each with its text; see [`Range::fixed`].
+type Fixed = Vec<(String, String)>;
 
 /// An entity as a replica has it now.
 #[derive(Debug)]
@@ -116,22 +119,21 @@ impl EndUser {
 
     /// Applies the rules to a query or totals, as far as they need no state. The error is a sentence for the user.
     pub fn for_selection(self, selection: &Selection) -> Result<Self, String> {
-        let fixed = selection.fixed();
-        let texts = fixed.iter().filter_map(|it| Some((it.field.clone(), it.value.whole_text()?))).collect();
-        self.for_range(&selection.index.as_declared(), texts, ancestor_of(&selection.kind, fixed))
+        let text = |it: &Condition| Some((it.field.clone(), it.value.whole_text()?));
+        let ranges = selection.alternatives().into_iter().map(|fixed| fixed.into_iter().filter_map(text).collect());
+        self.for_range(
+            &selection.index.as_declared(),
+            ranges.collect(),
+            ancestor_of(&selection.kind, selection.fixed()),
+        )
     }
 
     /// Likewise for a listing, which must then pass [`Self::may_list`].
     pub fn for_listing(self, kind: &str, prefix: &str) -> Result<Self, String> {
-        self.for_range(&Definition::default(), Vec::new(), ancestor_of_prefix(kind, prefix))
+        self.for_range(&Definition::default(), vec![Fixed::new()], ancestor_of_prefix(kind, prefix))
     }
 
-    fn for_range(
-        self,
-        index: &Definition,
-        fixed: Vec<(String, String)>,
-        ancestor: Option<EntityKey>,
-    ) -> Result<Self, String> {
+    fn for_range(self, index: &Definition, fixed: Vec<Fixed>, ancestor: Option<EntityKey>) -> Result<Self, String> {
         match (self.check_range(index, &fixed, &[], None), ancestor) {
             (Err(_), Some(ancestor)) => {
                 self.check_range(index, &fixed, &[], Some(ancestor.kind()))?;
@@ -141,15 +143,18 @@ impl EndUser {
         }
     }
 
+    /// The rules must allow each of the alternatives in `fixed`.
     fn check_range(
         &self,
         index: &Definition,
-        fixed: &[(String, String)],
+        fixed: &[Fixed],
         ancestors: &[(EntityKey, Bytes)],
         assumed: Option<&str>,
     ) -> Result<(), String> {
-        let fixed: Vec<_> = fixed.iter().map(|(field, text)| (field.as_str(), text.as_str())).collect();
-        self.access.check_query(self.user(), index, &Range { fixed: &fixed, ancestors }, assumed)
+        fixed.iter().try_for_each(|fixed| {
+            let fixed: Vec<_> = fixed.iter().map(|(field, text)| (field.as_str(), text.as_str())).collect();
+            self.access.check_query(self.user(), index, &Range { fixed: &fixed, ancestors }, assumed)
+        })
     }
 
     /// The ancestor whose state, or those above it, must allow the query or listing. `None` if it is allowed already.

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Condition, Definition, Match, Operator, PARENT, Scalar, Selection, TENANT, Value};
+use super::{Condition, Definition, IN_VALUES_MAX, Match, Operator, PARENT, Scalar, Selection, TENANT, Value};
 use crate::ids::Version;
 use crate::key::{self, EntityKey};
 
@@ -61,11 +61,31 @@ impl Includes {
 impl Selection {
     /// The leading fields of the index that `eq` fixes to one value each. All keys that the selection reads begin with those.
     pub fn fixed(&self) -> Vec<&Condition> {
-        let fixing = |field: &String| {
-            let mut equalities = self.conditions.iter().filter(|it| it.field == *field && it.operator == Operator::Eq);
-            equalities.next().filter(|first| equalities.all(|other| other.value == first.value))
-        };
-        self.index.on.iter().map_while(fixing).collect()
+        self.index.on.iter().map_while(|field| self.fixing(field)).collect()
+    }
+
+    /// Like [`Self::fixed`], but one of the fields may have `in`. Returns the conditions for each of its values. All keys that the
+    /// selection reads begin with the values of one of these lists.
+    pub fn alternatives(&self) -> Vec<Vec<&Condition>> {
+        let fixed = self.fixed();
+        let Some((field, later)) = self.index.on[fixed.len()..].split_first() else { return vec![fixed] };
+        let listed: Vec<_> = self.conditions_on(field, Operator::In).collect();
+        if listed.is_empty() || listed.len() > IN_VALUES_MAX || self.conditions_on(field, Operator::Eq).next().is_some()
+        {
+            return vec![fixed];
+        }
+
+        let after: Vec<_> = later.iter().map_while(|field| self.fixing(field)).collect();
+        listed.into_iter().map(|value| [&fixed[..], &[value], &after[..]].concat()).collect()
+    }
+
+    fn fixing(&self, field: &str) -> Option<&Condition> {
+        let mut equalities = self.conditions_on(field, Operator::Eq);
+        equalities.next().filter(|first| equalities.all(|other| other.value == first.value))
+    }
+
+    fn conditions_on<'s>(&'s self, field: &str, operator: Operator) -> impl Iterator<Item = &'s Condition> {
+        self.conditions.iter().filter(move |it| it.field == field && it.operator == operator)
     }
 }
 

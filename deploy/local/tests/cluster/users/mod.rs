@@ -13,6 +13,7 @@ mod releases;
 mod room;
 mod routes;
 mod secrets;
+mod sites;
 mod socket;
 mod watching;
 

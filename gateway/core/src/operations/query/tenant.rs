@@ -1,4 +1,4 @@
-//! Confines the queries of a caller that may read only some ids to one of its tenants. Filtering the results would not be enough:
+//! Confines the queries of a caller that may read only some ids to its tenants. Filtering the results would not be enough:
 //! cursors hold the values of rows that were merely read, and response times show how many there are. Pure.
 
 use berth_shared::auth::Principal;
@@ -23,7 +23,7 @@ impl Scope {
         if prefixes == [""] { Self::All } else { Self::Prefixes(prefixes) }
     }
 
-    /// Checks that the conditions select one tenant or parent below which the caller may read everything. Adds the condition if
+    /// Checks that the conditions select tenants or a parent below which the caller may read everything. Adds the condition if
     /// the caller has a single tenant. If the caller is confined, returns the field with which the index must begin.
     pub(super) fn narrow(&self, kind: &str, conditions: &mut Vec<Condition>) -> Result<Option<&'static str>, Problem> {
         let Self::Prefixes(prefixes) = self else { return Ok(None) };
@@ -41,10 +41,14 @@ impl Scope {
             if !parents.is_empty() && parents.into_iter().all(|parent| id_prefix(parent).is_some_and(is_covered)) {
                 return Ok(Some(PARENT));
             }
+            let listed = || conditions.iter().filter(|it| it.field == TENANT && it.operator == Operator::In);
+            if listed().next().is_some() && listed().all(|tenant| covers(prefixes, &tenant.value)) {
+                return Ok(Some(TENANT));
+            }
             let Some(tenant) = only_tenant(prefixes) else {
                 return Err(Problem::out_of_scope(format!(
                     "this caller may read only some ids of {kind}, so it must add where=@tenant:eq:NAME, for a tenant whose ids \
-                    (NAME/…) it may all read; that takes {roles}"
+                    (NAME/…) it may all read, or list only such tenants with in; that takes {roles}"
                 )));
             };
             conditions.push(Condition { field: TENANT.to_owned(), operator: Operator::Eq, value: Value::text(tenant) });

@@ -93,7 +93,11 @@ fn may_miss(plan: &Plan, scan: &Scan, read: Past) -> Result<bool, Error> {
 /// any version, so that one user's failed migration does not fail the queries of all others.
 fn names_caller(plan: &Plan, state: &Json) -> bool {
     let Some(user) = plan.user.as_ref().filter(|_| plan.has_member) else { return true };
-    let mut proofs =
-        plan.conditions.iter().filter(|it| it.operator == Operator::Eq && user.access.names_readers(&it.field));
-    proofs.all(|proof| proof.holds(&Value::in_state(&FieldPath::parse(&proof.field), state)))
+    let is_proof =
+        |it: &&Condition| matches!(it.operator, Operator::Eq | Operator::In) && user.access.names_readers(&it.field);
+    let proofs = || plan.conditions.iter().filter(is_proof);
+    proofs().all(|proof| {
+        let on_field: Vec<_> = proofs().filter(|it| it.field == proof.field).cloned().collect();
+        Condition::all_hold(&on_field, &Value::in_state(&FieldPath::parse(&proof.field), state))
+    })
 }

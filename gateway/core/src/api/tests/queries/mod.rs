@@ -249,7 +249,7 @@ async fn get_as(world: &Arc<Mutex<World>>, roles: &[&str], path: &str) -> Answer
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caller_with_prefixes_queries_one_whole_tenant_of_its_own() {
+async fn a_caller_with_prefixes_queries_whole_tenants_of_its_own() {
     let world = World::new(&[by_total(), index(&["@tenant", "total"], &[])]);
     world.lock().carts =
         ["acme", "acme/1", "acme/2", "acmes/1", "bolt/1"].map(|id| (id.to_owned(), json!({ "total": 1 }))).into();
@@ -258,6 +258,9 @@ async fn a_caller_with_prefixes_queries_one_whole_tenant_of_its_own() {
     assert_eq!(ids(&get_as(&world, &acme, &format!("{CARTS}?order=total")).await), ["acme/1", "acme/2"]);
     assert_eq!(get_as(&world, &acme, TOTALS).await.json()["groups"][0]["count"], 2);
     assert_eq!(ids(&get_as(&world, &both, &of("bolt")).await), ["bolt/1"]);
+    let listing = |tenants: &str| format!("{CARTS}?where=@tenant:in:[{tenants}]");
+    assert_eq!(ids(&get_as(&world, &both, &listing("bolt,acme")).await), ["acme/1", "acme/2", "bolt/1"]);
+    assert_eq!(ids(&get_as(&world, &acme, &listing("bolt,acme")).await), ["acme/1", "acme/2"]);
     assert_eq!(ids(&get_as(&world, &["read:*:acme*"], &of("acmes")).await), ["acmes/1"]);
     assert!(world.lock().asked.drain(..).all(|(_, selection)| selection.index.on[0] == "@tenant"));
 
@@ -274,6 +277,8 @@ async fn a_caller_with_prefixes_queries_one_whole_tenant_of_its_own() {
         (&["read:cart:acme*"], of("acm"), "in that tenant"),
         (&["read:cart:acme*"], TOTALS.to_owned(), "where=@tenant:eq:NAME"),
         (&both, format!("{TOTALS}?where=@tenant:prefix:acme"), "where=@tenant:eq:NAME"),
+        (&both, listing("acme,acmes"), "only such tenants"),
+        (&both, format!("{}&where=@tenant:eq:acmes", listing("acme,bolt")), "in that tenant"),
         (&["read:account"], TOTALS.to_owned(), "cart"),
     ] {
         assert_refused(&get_as(&world, roles, &path).await, 403, "forbidden", cause);

@@ -176,5 +176,8 @@ impl World {
 
 fn matches(selection: &Selection, row: &Match) -> bool {
     let value = |field: &str| &row.fields[selection.index.position(field).unwrap()];
-    selection.conditions.iter().all(|condition| condition.holds(value(&condition.field)))
+    selection.index.fields().all(|field| {
+        let conditions: Vec<_> = selection.conditions.iter().filter(|it| it.field == field).cloned().collect();
+        wire::Condition::all_hold(&conditions, value(field))
+    })
 }
