@@ -178,6 +178,7 @@ impl Service {
         let mut plan = Plan::new(&registry, selection)?;
         plan.check_distinct(group)?;
         plan.has_member = audience.has_member();
+        plan.is_live = audience.sharing.is_some();
         (plan.viewers, plan.user) = (audience.viewers(), audience.user);
         if let Some(includes) = includes {
             plan.include(&registry, includes)?;

@@ -208,6 +208,7 @@ pub enum Request<'a> {
         view: Option<ViewId>,
     },
     /// A page or totals, whose answer also says which of `viewers` may not have it; answered with [`Response::SharedQuery`].
+    /// All live totals come this way, and nodes follow them.
     SharedQuery {
         request: query::Request,
         viewers: Vec<Viewer<'a>>,

@@ -29,9 +29,9 @@ async fn refused_in_views(code: Code, spells: u32) -> (World, Socket) {
                     indexes: vec![index],
                 }))
             }
-            Request::Query(_) => {
+            Request::SharedQuery { view: None, .. } => {
                 answered.fetch_add(1, Ordering::Relaxed);
-                Response::Query(totals)
+                Response::SharedQuery { answer: totals, refused: Vec::new() }
             }
             Request::SharedQuery { .. } if answered.load(Ordering::Relaxed) < spells => refusal(code),
             Request::SharedQuery { .. } => Response::SharedQuery { answer: totals, refused: Vec::new() },

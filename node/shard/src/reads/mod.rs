@@ -44,4 +44,5 @@ pub(crate) struct Caches {
     /// Set once the shard has an executor.
     pub(crate) expirer: Mutex<Option<Arc<dyn expiry::Expirer>>>,
     views: Arc<views::Views>,
+    followed: query::Followed,
 }

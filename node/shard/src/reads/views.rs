@@ -59,6 +59,13 @@ struct Held {
     used_at: BootInstant,
 }
 
+impl Views {
+    /// The applied entry of the oldest view.
+    pub(super) fn oldest(&self) -> Option<LogIndex> {
+        self.held.lock().front().map(|held| held.position.index)
+    }
+}
+
 impl Reader {
     /// Returns the changes of a family after a bookmark. While there are none, waits for one, but no longer than `wait`. Without a
     /// wait, the answer always has a view. A view has everything that the family had acknowledged before this call.

@@ -140,7 +140,10 @@ impl Shard {
     }
 
     async fn read_missing(&self, missing: Missing, lookup: Lookup, read: &mut Read) -> Result<(), store::Error> {
-        let Missing { states, heads: keys } = missing;
+        let Missing { states, heads: keys, rows } = missing;
+        let rows = self.read_index_rows(rows).await?;
+        self.machine().derived.differences.before.extend(rows);
+
         let heads = async {
             if keys.is_empty() {
                 return Ok(Vec::new());

@@ -28,6 +28,7 @@ mod lifecycle;
 mod lifecycle_scenarios;
 mod limits;
 mod listing;
+mod live_totals;
 mod memory;
 mod messages;
 mod orphans;

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{Number, Value};
 
 /// Selects the totals to compute. Each list names fields of the index. Entities are always counted.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Aggregates {
     pub group: Vec<String>,
     pub sum: Vec<String>,

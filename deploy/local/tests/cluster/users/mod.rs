@@ -6,6 +6,7 @@ mod batches;
 mod families;
 mod kinds;
 mod live_queries;
+mod live_totals;
 mod mcp;
 mod models;
 mod presence;

@@ -51,7 +51,7 @@ use super::problem::{Problem, ProblemCode};
 use super::staleness::{self, Lag};
 use crate::admission::{Class, Sort};
 use crate::forward::catalog::{Asked, Subject};
-use crate::forward::query::{FullPage, Page, Rows, Sources};
+use crate::forward::query::{FullPage, Page, Rows, Sharing, Sources};
 use crate::forward::scatter::Failure;
 use crate::forward::{Acting, Forward};
 use crate::nodes::Nodes;
@@ -206,6 +206,9 @@ impl Request for TotalsRequest {
         Box::pin(async move {
             let [group, sum, min, max] = question.totals.map(|fields| reading.compared(fields));
             let aggregates = wire::Aggregates { group, sum, min, max };
+            // Nodes follow the totals that come as a shared query.
+            let alone = Sharing::default();
+            let rows = Rows { sharing: rows.sharing.or(question.is_live.then_some(&alone)), ..rows };
             let (mut groups, sources) = forward.totals(rows, &aggregates).await?;
             // As in SQL, a count of nothing is 0 rather than absent.
             if groups.is_empty() && aggregates.group.is_empty() {

@@ -208,18 +208,26 @@ pub(in crate::maintenance) async fn backfill_indexes(
 ) -> Result<(), store::Error> {
     watch(shard, keys);
     let computed = compute(shard, declared, keys.to_vec()).await?;
+    let followed = {
+        let machine = shard.machine();
+        computed.iter().flat_map(|it| machine.derived.differences.unread(it.old.as_ref())).collect::<Vec<_>>()
+    };
+    let before = shard.read_index_rows(followed).await?;
     shard
         .write_derived(generation, |derived, entities| {
             let watched = std::mem::take(&mut derived.watched);
             derived.count_backfilled(computed.len());
             let range = derived.range_number();
+            derived.differences.before = before;
             for Computed { key, old, rows } in computed {
                 // An entity that has changed got newer rows when it was applied.
                 let is_current =
                     watched.get(&key) == Some(&Since::Unchanged) || planted::is(Bug::BackfillOverwritesNewerRow);
                 let indexes = derived.kinds.get(key.kind()).and_then(|status| status.indexes.as_ref());
                 if let Some(indexes) = indexes.filter(|_| is_current) {
+                    let written = derived.unwritten.len();
                     let keys = indexes.replace(&key, old.as_ref(), rows, range, &mut derived.unwritten);
+                    derived.differences.note_rows(None, old.as_ref(), &derived.unwritten[written..]);
                     // The entity may have become readable in an index that queries already use.
                     if keys != old && old.as_ref().is_some_and(IndexKeys::has_unreadable) {
                         derived.recent.forget(key.kind());
@@ -227,6 +235,7 @@ pub(in crate::maintenance) async fn backfill_indexes(
                     entities.set_index_keys(&key, keys);
                 }
             }
+            derived.differences.before.clear();
             advance(derived);
         })
         .await

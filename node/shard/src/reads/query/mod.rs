@@ -4,11 +4,14 @@
 //! one entity, the right to answer is checked before and after (rules R1 and R4). There is no common view of several shards.
 //! A shard answers only while it is exactly the part that was asked for, so that a split neither hides nor repeats an entity.
 
+mod extremes;
+mod followed;
 mod include;
 mod long_texts;
 mod omissions;
 mod page;
 mod scan;
+mod tally;
 mod totals;
 mod viewers;
 mod waiting;
@@ -41,6 +44,7 @@ use crate::state::derived::{Progress, View};
 use omissions::Omissions;
 use scan::Scan;
 
+pub(crate) use followed::Followed;
 pub use scan::Plan;
 pub use viewers::Viewers;
 

@@ -188,7 +188,7 @@ impl Search {
             scan.visit((view, &mut states), range, (&from, &to), self.direction, |key, value, visited, rows| {
                 match visited {
                     Visited::Foreign => foreign += 1,
-                    Visited::Match(_) | Visited::Mismatch => own += rows,
+                    Visited::Match(_) | Visited::Mismatch | Visited::Excluded => own += rows,
                 }
                 if matches!(visited, Visited::Match(_)) {
                     let row = Row { key: key.to_vec(), value: value.to_vec() };

@@ -18,6 +18,7 @@ use super::long_texts::{LongTexts, ROWS_PER_STATE};
 use super::{Error, Viewers};
 use crate::reads::end_user::EndUser;
 use crate::reads::in_view::{Existing, States};
+use crate::state::derived::differences::Subject;
 use crate::state::derived::wanted::FamilyRows;
 use crate::state::derived::{HeldView, IndexRange, View};
 
@@ -41,6 +42,8 @@ pub struct Plan {
     pub viewers: Option<Arc<Viewers>>,
     /// Set if the query has a single shard, and reads it in this view.
     pub view: Option<HeldView>,
+    /// True if totals are asked for again after each change, so that shards should follow them.
+    pub is_live: bool,
     pub(super) includes: Option<Includes>,
     /// The state version of a deployed kind, to which a shard must have migrated its entities.
     pub(super) migrated_to: Option<u32>,
@@ -67,6 +70,8 @@ pub(super) struct Scan {
     prefix: String,
     /// The nearest ancestor that all selected entities share.
     ancestor: Option<EntityKey>,
+    /// True if the selected entities have parents, and not all the same.
+    has_many_parents: bool,
     /// Set if a condition searches for words.
     long_texts: Option<LongTexts>,
 }
@@ -76,6 +81,8 @@ pub(super) struct Scan {
 pub(super) enum Visited<'a> {
     Match(&'a Parts<'a>),
     Mismatch,
+    /// The row meets the conditions, but an ancestor does not exist, or the rest of a long text lacks the words.
+    Excluded,
     /// The row belongs to another shard, which shares its rows with this one since a split.
     Foreign,
 }
@@ -114,6 +121,7 @@ impl Plan {
             has_member: false,
             viewers: None,
             view: None,
+            is_live: false,
             includes: None,
             migrated_to: script.filter(|kind| !kind.is_removed).map(|kind| kind.state_version),
             prefix: prefix.clone(),
@@ -159,6 +167,8 @@ impl Scan {
     fn new(declared: &Declared, selection: &Selection) -> Result<Self, Error> {
         let stored = declared.layout.stored();
         let searches = selection.conditions.iter().any(|condition| condition.operator.finds_words());
+        let ancestor = query::ancestor_of(&selection.kind, &selection.conditions);
+        let parent = key::parent_kind(&selection.kind);
         Ok(Self {
             hash: declared.hash,
             filter: Filter::new(stored, &selection.conditions).map_err(Error::Invalid)?,
@@ -167,7 +177,8 @@ impl Scan {
             with: stored.with.len(),
             kind: selection.kind.clone(),
             prefix: selection.prefix.clone(),
-            ancestor: query::ancestor_of(&selection.kind, &selection.conditions),
+            has_many_parents: parent.is_some() && parent != ancestor.as_ref().map(EntityKey::kind),
+            ancestor,
             long_texts: searches.then(|| LongTexts::new(&declared.layout)),
         })
     }
@@ -183,11 +194,9 @@ impl Scan {
         mut visit: impl FnMut(&[u8], &[u8], Visited<'_>, usize) -> ControlFlow<()>,
     ) -> Result<(), Error> {
         let (mut damage, mut existing) = (None, Existing::new(view));
-        if !self.ancestor.as_ref().map_or(Ok(true), |ancestor| existing.has(ancestor))? {
+        if !self.has_ancestor(&mut existing)? {
             return Ok(());
         }
-        let parent = key::parent_kind(&self.kind);
-        let has_many_parents = parent.is_some() && parent != self.ancestor.as_ref().map(EntityKey::kind);
         let mut visit_row = |key: &[u8], value: &[u8]| {
             let Some(parts) = Parts::of(key, value, self.on, self.with) else {
                 damage = Some(Error::from(damaged(key)));
@@ -196,28 +205,13 @@ impl Scan {
             if range.is_shared && !view.store().holds(self.kind.as_bytes(), parts.id) {
                 return visit(key, value, Visited::Foreign, 1);
             }
-            let mut matches = parts.id.starts_with(self.prefix.as_bytes()) && self.filter.matches(&parts);
-            if matches && has_many_parents {
-                match existing.has_parent_of(&self.kind, parts.id) {
-                    Ok(exists) => matches = exists,
-                    Err(error) => {
-                        damage = Some(error.into());
-                        return ControlFlow::Break(());
-                    }
+            match self.judge(&parts, &mut existing, states) {
+                Ok((visited, rows)) => visit(key, value, visited, rows),
+                Err(error) => {
+                    damage = Some(error);
+                    ControlFlow::Break(())
                 }
             }
-            let mut rows = 1;
-            if let Some(long_texts) = self.long_texts.as_ref().filter(|_| matches) {
-                match long_texts.finish(&self.filter, &self.kind, &parts, states) {
-                    Ok(None) => {}
-                    Ok(Some(has_words)) => (matches, rows) = (has_words, ROWS_PER_STATE),
-                    Err(error) => {
-                        damage = Some(error);
-                        return ControlFlow::Break(());
-                    }
-                }
-            }
-            visit(key, value, if matches { Visited::Match(&parts) } else { Visited::Mismatch }, rows)
         };
         let (mut keys, mut flow) = (self.filter.ranges_within(from, to), ControlFlow::Continue(()));
         while flow.is_continue()
@@ -229,6 +223,59 @@ impl Scan {
             })?;
         }
         damage.map_or(Ok(()), Err)
+    }
+
+    /// False if the ancestor that all selected entities share does not exist. Blocks.
+    pub(super) fn has_ancestor(&self, existing: &mut Existing<'_>) -> Result<bool, store::Error> {
+        self.ancestor.as_ref().map_or(Ok(true), |ancestor| existing.has(ancestor))
+    }
+
+    /// True if a row meets the conditions, as far as its own values tell.
+    #[inline]
+    pub(super) fn selects(&self, row: &Parts<'_>) -> bool {
+        row.id.starts_with(self.prefix.as_bytes()) && self.filter.matches(row)
+    }
+
+    /// Tells whether a row of this shard matches, and the number of rows as which it counts. Blocks.
+    #[inline]
+    pub(super) fn judge<'r>(
+        &self,
+        row: &'r Parts<'r>,
+        existing: &mut Existing<'_>,
+        states: &mut States<'_>,
+    ) -> Result<(Visited<'r>, usize), Error> {
+        if !self.selects(row) {
+            return Ok((Visited::Mismatch, 1));
+        }
+        if self.has_many_parents && !existing.has_parent_of(&self.kind, row.id)? {
+            return Ok((Visited::Excluded, 1));
+        }
+        let Some(long_texts) = &self.long_texts else { return Ok((Visited::Match(row), 1)) };
+        Ok(match long_texts.finish(&self.filter, &self.kind, row, states)? {
+            None => (Visited::Match(row), 1),
+            Some(true) => (Visited::Match(row), ROWS_PER_STATE),
+            Some(false) => (Visited::Excluded, ROWS_PER_STATE),
+        })
+    }
+
+    pub(super) fn parts<'r>(&self, key: &'r [u8], value: &'r [u8]) -> Result<Parts<'r>, store::Error> {
+        Parts::of(key, value, self.on, self.with).ok_or_else(|| damaged(key))
+    }
+
+    pub(super) fn kind(&self) -> &str {
+        &self.kind
+    }
+
+    /// Describes the selected rows, for a log of their differences.
+    pub(super) fn subject(&self) -> Subject {
+        Subject {
+            kind: self.kind.clone(),
+            hash: self.hash,
+            filter: self.filter.clone(),
+            on: self.on,
+            with: self.with,
+            ancestor: self.ancestor.clone(),
+        }
     }
 
     /// Decodes a row that was visited, with the fields of the requested index.

@@ -1,22 +1,22 @@
-//! Computes counts, sums and extremes by scanning an index, one shard after the other. No row is copied, and only sums decode values.
+//! Computes counts, sums and extremes, one shard after the other. It scans an index, unless the shard [follows](super::followed) the
+//! totals. No row is copied, and only sums decode values.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use hashbrown::HashMap;
-
 use berth_node_storage::store::Direction;
-use berth_shared::protocol::query::row::Parts;
-use berth_shared::protocol::query::{Aggregates, FIELDS_MAX, GROUPS_MAX, Group, Number, Sum, Totals, Value};
+use berth_shared::protocol::query::{Aggregates, FIELDS_MAX, GROUPS_MAX, Group, Sum, Totals};
 use berth_shared::seam::{BootInstant, Clock};
 
-use super::scan::{self, Plan, Scan, Visited};
+use super::followed::{Followed, Name, Total, Turn};
+use super::scan::{Plan, Scan, Visited};
+use super::tally::{Groups, ShardTally};
 use super::{Covered, Error, Query, SHARDS_AT_ONCE, Source};
-use crate::reads::in_view::States;
+use crate::reads::in_view::{Existing, States};
 use crate::reads::presence::{Caller, Presence};
-use crate::state::derived::{IndexRange, View, Viewer};
+use crate::state::derived::{View, Viewer};
 
 /// Limit on the size of a node's groups, which must fit into one response.
 const BYTES_MAX: usize = 3 * 1024 * 1024;
@@ -36,6 +36,10 @@ pub(super) async fn read(query: Query, aggregates: Aggregates, rows_max: u64) ->
     let clock = shard.seams.clock.clone();
     let turn = shard.seams.spawner.timeout(until.since(clock.now()), shard.state.residency.totals.acquire()).await;
     let _turn = turn.ok_or(Error::Late)?;
+    if plan.is_live {
+        sources.iter().for_each(|source| Followed::keep_swept(&source.reader.shard));
+    }
+
     let presence = Presence::default();
     let budget = Budget { rows: 0, foreign_rows: 0, rows_max, clock, until, caller: presence.caller() };
     let mut tally = Tally { aggregates, groups: BTreeMap::new(), bytes: 0, budget, covered };
@@ -88,27 +92,30 @@ impl Tally {
     /// Blocks.
     fn read_shards(mut self, plan: &Plan, sources: Vec<(Source, Viewer)>) -> Result<Self, Error> {
         let until = self.budget.until;
+        let name = plan.is_live.then(|| Name::new(plan, &self.aggregates));
         for (source, viewer) in sources {
             self.budget.check_time()?;
+            let total = name.as_ref().and_then(|name| source.reader.shard.reads.followed.get(name));
+            let turn = total.as_deref().map(Total::turn);
+
             // A shard's totals are kept apart at first, because they are dropped if its lease ends during the scan.
             let read = |view: &View, scan: &Scan| {
-                let mut shard = ShardTally::new(plan, scan, &self.aggregates);
-                let mut states = States::new(&source.reader, view, until);
-                for range in view.index_ranges(scan.hash) {
-                    shard.read((view, &mut states), scan, range, &mut self.budget)?;
+                let states = States::new(&source.reader, view, until);
+                let mut run = Run { plan, scan, aggregates: &self.aggregates, view, states, budget: &mut self.budget };
+                match &name {
+                    Some(name) => run.follow(name, turn),
+                    None => run.scan(None)?.0.groups(),
                 }
-                Ok(shard)
             };
-            if let Some(shard) = self.covered.read(plan, &source, &viewer.view()?, until, read)? {
-                self.add(shard)?;
+            if let Some(groups) = self.covered.read(plan, &source, &viewer.view()?, until, read)? {
+                self.add(groups)?;
             }
         }
         Ok(self)
     }
 
-    fn add(&mut self, shard: ShardTally) -> Result<(), Error> {
-        for running in shard.groups {
-            let (key, group) = running.finish()?;
+    fn add(&mut self, groups: Groups) -> Result<(), Error> {
+        for (key, group) in groups {
             let group = match self.groups.entry(key) {
                 Entry::Vacant(entry) => entry.insert(group),
                 Entry::Occupied(entry) => {
@@ -156,133 +163,72 @@ impl Budget {
     }
 }
 
-/// The totals of one shard.
-struct ShardTally {
-    /// The places of the aggregates' fields in a stored row.
-    group: Vec<usize>,
-    sum: Vec<usize>,
-    min: Vec<usize>,
-    max: Vec<usize>,
-    groups: Vec<Running>,
-    /// The place of each key in `groups`.
-    by_key: HashMap<Vec<u8>, usize>,
-    /// The place of the previous row's group. Rows are often sorted by group, or there is only one.
-    last: usize,
-    /// A buffer for the key of a row's group.
-    key: Vec<u8>,
+/// Finds the totals of one shard in one view. Blocks.
+struct Run<'a> {
+    plan: &'a Plan,
+    scan: &'a Scan,
+    aggregates: &'a Aggregates,
+    view: &'a View,
+    states: States<'a>,
+    budget: &'a mut Budget,
 }
 
-/// A group during a scan. Its values are encoded, and an extreme is empty until there is one.
-struct Running {
-    key: Vec<u8>,
-    count: u64,
-    sum: Vec<Sum>,
-    min: Vec<Vec<u8>>,
-    max: Vec<Vec<u8>>,
-}
+impl Run<'_> {
+    /// Answers a live total. `turn` is set if the shard follows it already.
+    fn follow(&mut self, name: &Name, turn: Option<Turn<'_>>) -> Result<Groups, Error> {
+        let reader = self.states.reader;
+        let (shard, followed) = (&*reader.shard, &reader.shard.reads.followed);
+        // The log says nothing about this ancestor, so a tally is kept only for views that have it.
+        if !self.scan.has_ancestor(&mut Existing::new(self.view))? {
+            return Ok(Groups::new());
+        }
 
-impl ShardTally {
-    fn new(plan: &Plan, scan: &Scan, aggregates: &Aggregates) -> Self {
-        let place = |field: &String| Some(scan.places[plan.index.position(field)?]);
-        let places = |fields: &[String]| fields.iter().filter_map(place).collect();
-        Self {
-            group: places(&aggregates.group),
-            sum: places(&aggregates.sum),
-            min: places(&aggregates.min),
-            max: places(&aggregates.max),
-            groups: Vec::new(),
-            by_key: HashMap::new(),
-            last: 0,
-            key: Vec::new(),
-        }
-    }
-
-    fn read(
-        &mut self,
-        view: (&View, &mut States<'_>),
-        scan: &Scan,
-        range: IndexRange,
-        budget: &mut Budget,
-    ) -> Result<(), Error> {
-        let (null, mut failure) = (Value::null(), None);
-        scan.visit(view, range, (&scan.filter.from, &scan.filter.to), Direction::Ascending, |_, _, visited, rows| {
-            let counted = match visited {
-                Visited::Match(row) => budget.count_rows(rows).and_then(|()| self.add(row, null.as_bytes())),
-                Visited::Mismatch => budget.count_rows(rows),
-                Visited::Foreign => budget.count_foreign_row(),
-            };
-            match counted {
-                Ok(()) => ControlFlow::Continue(()),
-                Err(error) => {
-                    failure = Some(error);
-                    ControlFlow::Break(())
-                }
-            }
-        })?;
-        failure.map_or(Ok(()), Err)
-    }
-
-    fn add(&mut self, row: &Parts<'_>, null: &[u8]) -> Result<(), Error> {
-        self.key.clear();
-        self.group.iter().for_each(|place| self.key.extend_from_slice(row.fields[*place]));
-        if self.groups.get(self.last).is_none_or(|last| last.key != self.key) {
-            self.last = self.find_group()?;
-        }
-        let group = &mut self.groups[self.last];
-        group.count += 1;
-        for (sum, place) in group.sum.iter_mut().zip(&self.sum) {
-            if let Some(number) = Number::decode(row.fields[*place]) {
-                sum.add(number);
-            }
-        }
-        for (min, value) in group.min.iter_mut().zip(self.min.iter().map(|place| row.fields[*place])) {
-            if (min.is_empty() || value < min.as_slice()) && value != null {
-                value.clone_into(min);
-            }
-        }
-        for (max, value) in group.max.iter_mut().zip(self.max.iter().map(|place| row.fields[*place])) {
-            if value > max.as_slice() {
-                value.clone_into(max);
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns the place of the group with the buffered key, and adds the group if it is new.
-    fn find_group(&mut self) -> Result<usize, Error> {
-        if let Some(place) = self.by_key.get(&self.key) {
-            return Ok(*place);
-        }
-        if self.groups.len() == GROUPS_MAX {
-            return Err(Error::TooManyGroups);
-        }
-        self.by_key.insert(self.key.clone(), self.groups.len());
-        self.groups.push(Running {
-            key: self.key.clone(),
-            count: 0,
-            sum: vec![Sum::default(); self.sum.len()],
-            min: vec![Vec::new(); self.min.len()],
-            max: vec![Vec::new(); self.max.len()],
-        });
-        Ok(self.groups.len() - 1)
-    }
-}
-
-impl Running {
-    /// Returns the encoded key, and the group.
-    fn finish(self) -> Result<(Vec<u8>, Group), Error> {
-        let decode = |bytes: &[u8]| match bytes {
-            [] => Ok(Value::null()),
-            bytes => Value::from_bytes(bytes).ok_or_else(|| scan::damaged(bytes)),
+        let Some(mut turn) = turn.filter(|turn| turn.is_of(self.scan)) else {
+            let (tally, rows) = self.scan(None)?;
+            followed.begin(shard, name, self.scan, rows);
+            return tally.groups();
         };
-        let all = |values: &[Vec<u8>]| values.iter().map(|bytes| decode(bytes)).collect::<Result<Vec<_>, _>>();
-        let (mut key, mut rest) = (Vec::new(), self.key.as_slice());
-        while let Some((value, after)) = Value::split(rest) {
-            key.push(decode(value)?);
-            rest = after;
+        if !turn.reaches(self.view, self.plan.view.is_some()) {
+            return self.scan(None)?.0.groups();
         }
-        let group = Group { key, count: self.count, sum: self.sum, min: all(&self.min)?, max: all(&self.max)? };
-        Ok((self.key, group))
+
+        let (tally, scanned) = match turn.catch_up((self.view, &mut self.states), self.scan)? {
+            Some(tally) => (tally, None),
+            None => self.scan(Some(turn.depth())).map(|(tally, rows)| (tally, Some(rows)))?,
+        };
+        let (groups, is_kept) = turn.keep(shard, self.view, tally, scanned)?;
+        if !is_kept {
+            followed.end(name);
+        }
+        Ok(groups)
+    }
+
+    /// Also returns the number of rows. `depth` is as for [`ShardTally::new`].
+    fn scan(&mut self, depth: Option<usize>) -> Result<(ShardTally, u64), Error> {
+        let Self { plan, scan, aggregates, view, states, budget } = self;
+        let mut tally = ShardTally::new(plan, scan, aggregates, depth);
+        let rows_before = budget.rows;
+
+        for range in view.index_ranges(scan.hash) {
+            let (keys, mut failure) = ((&*scan.filter.from, &*scan.filter.to), None);
+            scan.visit((*view, &mut *states), range, keys, Direction::Ascending, |key, _, visited, rows| {
+                let counted = match visited {
+                    Visited::Match(row) => budget.count_rows(rows).and_then(|()| tally.add(row)),
+                    Visited::Excluded => budget.count_rows(rows).map(|()| tally.exclude(key)),
+                    Visited::Mismatch => budget.count_rows(rows),
+                    Visited::Foreign => budget.count_foreign_row(),
+                };
+                match counted {
+                    Ok(()) => ControlFlow::Continue(()),
+                    Err(error) => {
+                        failure = Some(error);
+                        ControlFlow::Break(())
+                    }
+                }
+            })?;
+            failure.map_or(Ok(()), Err)?;
+        }
+        Ok((tally, budget.rows - rows_before))
     }
 }
 

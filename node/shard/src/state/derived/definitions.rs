@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -69,6 +69,8 @@ pub struct Definitions {
 pub struct Activity {
     /// Notified when a replica has new work for the backfill.
     pub work: Notify,
+    /// The memory of the live totals that replicas follow at present.
+    pub followed_bytes: AtomicUsize,
     pub rows_written: AtomicU64,
     pub rows_removed: AtomicU64,
     pub entities_backfilled: AtomicU64,

@@ -28,6 +28,9 @@ use berth_shared::protocol::query::row::UNREADABLE;
 
 pub(crate) use berth_node_storage::store::lanes::{INDEX, INDEX_PREFIX_BYTES, KEYS, PURGE};
 
+/// The length of an [`all_ranges_prefix`].
+pub(crate) const ALL_RANGES_PREFIX_BYTES: usize = INDEX_PREFIX_BYTES - size_of::<u16>();
+
 pub(crate) const STATUS: u8 = 5;
 pub(crate) const MARK_KEY: &[u8] = &[6];
 
@@ -102,7 +105,12 @@ pub(crate) fn index_prefix(hash: u64) -> [u8; INDEX_PREFIX_BYTES] {
 
 /// The start of the keys of an index, in the ranges of all parts.
 pub(crate) fn all_ranges_prefix(hash: u64) -> Bytes {
-    Bytes::copy_from_slice(&index_prefix(hash)[..INDEX_PREFIX_BYTES - size_of::<u16>()])
+    Bytes::copy_from_slice(&index_prefix(hash)[..ALL_RANGES_PREFIX_BYTES])
+}
+
+/// The values of `with` in an index row. `None` for the empty bytes that stand for no row.
+pub(crate) fn carried(row: &[u8]) -> Option<&[u8]> {
+    row.get(size_of::<Version>()..)
 }
 
 /// The start of the keys under which the entities of a kind have their index keys.

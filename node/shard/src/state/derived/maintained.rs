@@ -16,6 +16,7 @@ use berth_shared::part::Part;
 use berth_shared::planted::{self, Bug};
 
 use super::definitions::Definitions;
+use super::differences::Differences;
 use super::families::Entry;
 use super::history::{self, Commands};
 use super::layout::{self, FeedRow, IndexKeys, Status};
@@ -50,6 +51,8 @@ pub(crate) struct Maintained {
     /// The histories of entities that the next batch may erase.
     pub(crate) erasable: HashMap<EntityKey, Commands>,
     pub(crate) recent: Recent,
+    /// Invariant: it is told of every change of a maintained index's rows, before that is written.
+    pub(crate) differences: Differences,
     /// Set when the replica is closed. Another one may then use the same rows.
     pub(crate) is_closed: bool,
     /// Counts the changes of `definitions`.
@@ -143,6 +146,7 @@ impl Maintained {
         self.new_kinds.retain(|kind| definitions.is_discovered(kind));
         self.definitions = definitions;
         self.redeclarations = self.redeclarations.wrapping_add(1);
+        self.differences = Differences::default();
         let mut has_garbage = false;
         for (prefix, status) in statuses {
             if !self.resume(&prefix, status) {
@@ -258,6 +262,7 @@ impl Maintained {
 
     /// To be called before a batch changes an entity. It lets [`Self::derive`] tell which of its rows keep their values.
     pub(crate) fn note_before(&mut self, key: &EntityKey, entities: &Entities) {
+        self.differences.note_before(key, entities);
         if !self.recent.has_readers(key) || self.recent.carried_before.contains_key(key) {
             return;
         }
@@ -300,6 +305,7 @@ impl Maintained {
     /// Derives the rows of the batch in the entry `index`. `entities` has the states after it.
     pub(crate) fn derive(&mut self, index: LogIndex, changes: &[EntityChange], entities: &mut Entities) {
         self.note_families(index, changes, entities);
+        self.differences.note_ancestors(index, changes);
         let carried_before = std::mem::take(&mut self.recent.carried_before);
         if self.definitions.is_empty() {
             return;
@@ -337,7 +343,9 @@ impl Maintained {
                     false => indexes.declared.rows(key.id(), change.version, updated::after_event(first), state),
                 };
                 let same_carried = carried_before.get(key).map(|before| indexes.same_carried(before, &rows));
-                let keys = indexes.replace(key, resident.index_keys.as_ref(), rows, range, &mut self.unwritten);
+                let (old, written) = (resident.index_keys.as_ref(), self.unwritten.len());
+                let keys = indexes.replace(key, old, rows, range, &mut self.unwritten);
+                self.differences.note_rows(Some(index), old, &self.unwritten[written..]);
                 if self.recent.has_readers(key) {
                     let change = Change {
                         index,
@@ -359,6 +367,7 @@ impl Maintained {
             }
         }
         self.erasable.clear();
+        self.differences.before.clear();
     }
 
     /// Replaces an entity's feed rows by that of the tombstone. `earlier` are the changes before it in the same batch.

@@ -24,6 +24,7 @@
 //! A deployment changes the definitions as a restart would. Without definitions, no row is written.
 
 mod definitions;
+pub(crate) mod differences;
 pub(crate) mod families;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;

@@ -1,7 +1,10 @@
 //! Tells how far a replica's derived rows are, and writes those that background work adds. That work is not part of this layer.
 
-use berth_node_storage::store;
+use bytes::Bytes;
 
+use berth_node_storage::store::{self, Store};
+
+use super::differences::StoredRows;
 use super::maintained::{Generation, Maintained};
 use crate::Shard;
 use crate::state::entities::Entities;
@@ -15,6 +18,18 @@ impl Shard {
     /// Ends the background work for good, before the replica is deleted or opened again.
     pub fn close_derived(&self) {
         self.machine().derived.is_closed = true;
+    }
+
+    /// Reads the index rows that a write is about to replace, for the [differences](super::differences).
+    pub(crate) async fn read_index_rows(&self, keys: Vec<Bytes>) -> Result<StoredRows, store::Error> {
+        if keys.is_empty() {
+            return Ok(StoredRows::new());
+        }
+        let read = move |store: &Store, id| {
+            let view = store.shard_view(id)?;
+            keys.into_iter().map(|key| view.derived_row(&key).map(|row| (key, row.unwrap_or_default()))).collect()
+        };
+        self.read_store(read).await
     }
 
     /// Writes the rows that `change` adds, unless the shard's content is no longer that of `generation`.

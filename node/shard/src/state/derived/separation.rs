@@ -16,6 +16,7 @@ use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
 use berth_shared::protocol::query::row::{Parts, UNREADABLE};
 
+use super::differences::Differences;
 use super::layout::{self, INDEX_PREFIX_BYTES};
 use super::maintained::Maintained;
 use crate::Shard;
@@ -57,6 +58,7 @@ impl Maintained {
     /// Takes the part that the shard has from now on, and begins to move its index rows there.
     pub(crate) fn follow(&mut self, part: Option<Part>) {
         self.part = part;
+        self.differences = Differences::default();
         for indexes in self.kinds.values_mut().filter_map(|status| status.indexes.as_mut()) {
             indexes.move_from = Some(Bytes::new());
         }

@@ -7,14 +7,17 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 
 use berth_node_storage::store::{self, Direction, ShardHead, ShardView, Store, Table, Visit};
-use berth_shared::ids::ShardId;
+use berth_shared::ids::{LogIndex, ShardId};
+use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
+use berth_shared::protocol::query::row::UNREADABLE;
 
 use super::definitions::Definitions;
-use super::layout::{self, FeedRow, INDEX_PREFIX_BYTES, Purge, Status};
+use super::layout::{self, FeedRow, INDEX_PREFIX_BYTES, IndexKeys, Purge, Status};
 use super::separation::{self, IndexRange};
 use crate::Shard;
 
@@ -119,6 +122,11 @@ impl View {
         self.shard.head()
     }
 
+    /// The index of the applied entry; 0 without one.
+    pub(crate) fn applied(&self) -> LogIndex {
+        self.head().applied.map_or(0, |applied| applied.index)
+    }
+
     /// The entities, events and snapshots of this view.
     pub fn store(&self) -> &ShardView {
         &self.shard
@@ -184,6 +192,34 @@ impl View {
         let to = to.map_or_else(|| layout::end_of(&prefix), |to| [&prefix, to].concat());
         let from = [&prefix, from].concat();
         self.shard.scan_derived(&from, &to, direction, &mut |key, row| visit(&key[INDEX_PREFIX_BYTES..], row))
+    }
+
+    /// The rows that the readable entities of a kind below `ancestor` have in an index, by the index's own keys. `None` if there are
+    /// more than `rows_max`.
+    pub(crate) fn index_rows_below(
+        &self,
+        ancestor: &EntityKey,
+        kind: &str,
+        hash: u64,
+        rows_max: usize,
+    ) -> Result<Option<BTreeMap<Bytes, Bytes>>, store::Error> {
+        let from = [&layout::keys_prefix(kind)[..], ancestor.id().as_bytes(), b"/"].concat();
+        let index = layout::all_ranges_prefix(hash);
+        let is_wanted = |key: &Bytes| key.starts_with(&index) && key.get(INDEX_PREFIX_BYTES) != Some(&UNREADABLE);
+        let mut keys = Vec::new();
+        self.scan_checked(&from, &layout::end_of(&from), &mut |_, row| {
+            keys.extend(IndexKeys::decode(Bytes::copy_from_slice(row))?.iter().filter(is_wanted));
+            Ok(if keys.len() > rows_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })?;
+        if keys.len() > rows_max {
+            return Ok(None);
+        }
+
+        let mut rows = BTreeMap::new();
+        for key in keys {
+            rows.extend(self.shard.derived_row(&key)?.map(|row| (key.slice(INDEX_PREFIX_BYTES..), row)));
+        }
+        Ok(Some(rows))
     }
 
     /// The ids of a kind whose erased feed rows are still being removed, each with the time of its last such erasure.

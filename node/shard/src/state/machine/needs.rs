@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use berth_node_entity::script::is_splice;
 use berth_node_storage::record::{Batch, Record};
 use berth_node_storage::store::EntityHead;
@@ -16,16 +18,18 @@ use crate::state::entities::{Head, Resident, Unsnapshotted};
 /// is more than for a resident, because the load costs more than the snapshot.
 const LOAD_BYTES_MIN: u64 = 64 * 1024;
 
-/// The entities that are missing, each list sorted.
+/// The entities and rows that are missing, each list sorted.
 #[derive(Debug, Default)]
 pub struct Missing {
     pub states: Vec<EntityKey>,
     pub heads: Vec<EntityKey>,
+    /// The keys of index rows that live totals have counted, and that the batch may replace.
+    pub rows: Vec<Bytes>,
 }
 
 impl Missing {
     pub fn is_empty(&self) -> bool {
-        self.states.is_empty() && self.heads.is_empty()
+        self.states.is_empty() && self.heads.is_empty() && self.rows.is_empty()
     }
 }
 
@@ -34,7 +38,12 @@ impl Machine {
     pub fn missing(&self, batch: &Batch) -> Missing {
         let mut missing = Missing::default();
         for record in batch.records().iter().filter(|record| self.has_entity(record)) {
-            if self.entities.peek(&record.key).is_some() || self.is_foreign(record) {
+            if let Some(resident) = self.entities.peek(&record.key) {
+                let index_keys = resident.index_keys.as_ref().filter(|_| !record.events.is_empty());
+                missing.rows.extend(self.derived.differences.unread(index_keys));
+                continue;
+            }
+            if self.is_foreign(record) {
                 continue;
             }
             if !record.events.is_empty() && self.needs_state(&record.key) {
@@ -49,6 +58,8 @@ impl Machine {
             keys.sort_unstable();
             keys.dedup();
         }
+        missing.rows.sort_unstable();
+        missing.rows.dedup();
         missing
     }
 

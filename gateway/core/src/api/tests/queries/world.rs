@@ -85,7 +85,10 @@ impl World {
             }
             Question::Query(
                 request @ (wire::Request::Page { selection, .. } | wire::Request::Totals { selection, .. }),
-            ) => (request, selection),
+            )
+            | Question::SharedQuery { request: request @ wire::Request::Totals { selection, .. }, .. } => {
+                (request, selection)
+            }
             // Requests for changes are tested with real nodes.
             Question::Changes(_) => return Err(CallError::NotExecuted),
             other => panic!("{other:?}"),
