@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::{Config, PREFIX};
 use crate::driver::redact;
-use crate::run::{self, Progress, Repair, Runtime};
+use crate::run::{self, Consent, Progress, Repair, Runtime};
 use crate::service::Signals;
 use crate::setup::Setup;
 use crate::{export, import, jq, preview, replay, replicate, service};
@@ -71,9 +71,8 @@ enum Command {
     /// Makes a stopped flow read its sources from the beginning, so that its sink gets every record again.
     Reset {
         flow: String,
-        /// After a recovery or restore of Berth, goes on although commands of replayed dead letters may stay lost.
-        #[arg(long)]
-        accept_loss: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -203,14 +202,14 @@ async fn execute(command: Command, setup: Setup, tracing: Tracing, signals: &Sig
             }
             Ok(())
         }
-        Command::Resume { flow } => Box::pin(repair(&setup, &flow, Repair::Resume, true)).await,
-        Command::Reset { flow, accept_loss } => Box::pin(repair(&setup, &flow, Repair::Reset, accept_loss)).await,
+        Command::Resume { flow } => Box::pin(repair(&setup, &flow, Repair::Resume, Consent::default())).await,
+        Command::Reset { flow, consent } => Box::pin(repair(&setup, &flow, Repair::Reset, consent)).await,
     }
 }
 
-async fn repair(setup: &Setup, flow: &str, repair: Repair, accepts_loss: bool) -> anyhow::Result<()> {
+async fn repair(setup: &Setup, flow: &str, repair: Repair, consent: Consent) -> anyhow::Result<()> {
     let flow = setup.definition(flow)?.build().await.map_err(|invalid| setup.refusal(&invalid))?;
     let runtime = Runtime::unobserved(flow);
     let say = |line: &str| println!("{}", run::presentable(line));
-    Ok(runtime.unless_stuck(run::repair(&runtime, &setup.client, repair, accepts_loss, &say)).await?)
+    Ok(runtime.unless_stuck(run::repair(&runtime, &setup.client, repair, consent, &say)).await?)
 }

@@ -21,6 +21,8 @@ use crate::steps::Steps;
 const NAME_BYTES_MAX: usize = 48;
 /// The sinks whose effects cannot be taken back.
 const ACTING_SINKS: [&str; 2] = ["commands", "webhook"];
+/// The sources that have records from before a flow's first start. Files have a protection of their own.
+const SOURCES_WITH_PAST: [&str; 3] = ["feed", "kafka", "nats"];
 /// A server that takes longer for its check does not delay the start.
 const CHECK_MAX: Duration = Duration::from_secs(5);
 
@@ -97,12 +99,17 @@ impl Definition {
         let steps = self.steps()?;
         let sources = self.sources().await?;
         let unstarted = from.iter().zip(&sources).filter(|(table, _)| self.lacks_start(table));
+        let from_now = from.iter().zip(&sources).filter(|(table, _)| table["from"] == "now");
+        let with_past = from.iter().zip(&sources).filter(|(table, _)| has_any(table, &SOURCES_WITH_PAST));
         let has_server = |table| has_any(table, &["postgres", "sqlite", "kafka", "nats"]);
         Ok(Flow {
             name: self.context.flow.clone(),
             incidents: self.context.incidents.clone(),
             steps,
             without_start: unstarted.map(|(_, source)| source.name()).collect(),
+            from_now: from_now.map(|(_, source)| source.name()).collect(),
+            effects: with_past.filter_map(|(_, source)| Some((source.name(), self.context.effects.clone()?))).collect(),
+            may_repeat_commands: self.reads_feed && to.get("commands").is_some(),
             sources,
             sink: sink.await.map_err(|invalid| self.below("to", invalid))?,
             dead_letters: self.dead_letters().await.map_err(|invalid| self.below("dead_letters", invalid))?,
@@ -157,9 +164,7 @@ impl Definition {
 
     /// True if a source would send its past to an acting sink, although nobody has asked for that.
     fn lacks_start(&self, source: &Value) -> bool {
-        has_any(&self.settings.to, &ACTING_SINKS)
-            && has_any(source, &["feed", "kafka", "nats"])
-            && source.get("from").is_none()
+        has_any(&self.settings.to, &ACTING_SINKS) && has_any(source, &SOURCES_WITH_PAST) && source.get("from").is_none()
     }
 
     /// Gives the feed its default `from`, and takes that key from brokers, which have only one place to begin.

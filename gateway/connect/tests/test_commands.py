@@ -95,5 +95,6 @@ class Commands(unittest.TestCase):
                 until("both records are done", lambda: connector.metric("berth_connect_records_read_total") == 2)
                 self.assertEqual(connector.stop(), 0)
             if is_first:
-                self.assertEqual(connector.run("reset", name).returncode, 0)
+                self.assertIn("take effect a second time", connector.run("reset", name).stderr)
+                self.assertEqual(connector.run("reset", name, "--accept-repeats").returncode, 0)
         self.assertEqual((berth.state("counter", name)["value"], list(letters.rglob("*.json"))), (2, []))

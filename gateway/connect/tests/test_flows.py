@@ -241,6 +241,11 @@ class Flows(unittest.TestCase):
         flow.add(2)
         with connector:
             flow.expect([2])
+            self.assertEqual(connector.stop(), 0)
+
+        self.assertEqual(connector.run("reset", flow.name).returncode, 0)
+        with connector:
+            flow.expect([2, 2])
 
     def test_pages_are_traced(self):
         flow, exports = Flow(), []

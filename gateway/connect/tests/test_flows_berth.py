@@ -124,6 +124,12 @@ class OwnCluster(unittest.TestCase):
                 flow.expect([1, 2])
                 self.assertNotIn("0123456789abcdef", connector.log())
 
+            flow.berth.command("counter", f"{flow.prefix}family", "add", {"by": 1})
+            reader = flow.connector(variables={**variables, "BERTH_TOKEN": keys["reader"]})
+            export = ("export", "--family", f"counter/{flow.prefix}family")
+            self.assertIn("name the kinds to export: counter", reader.run(*export).stderr)
+            self.assertEqual(reader.run(*export, "counter").returncode, 0)
+
             copy = f"""
                 [flows.copy]
                 from = [{{ feed = "counter", prefix = "{flow.prefix}", from = "start" }}]

@@ -48,6 +48,8 @@ class Recipes(unittest.TestCase):
         check_out("small", 900)
         check_out("large", 5000)
         self.assertIn("say where it begins", Connector(berth, unnamed.replace("flows.payments", "flows.charges"), variables).refusal())
+        renamed = Connector(berth, flow.replace("flows.payments", "flows.charges"), variables)
+        self.assertIn("the flow payments has already sent", renamed.refusal())
         with Connector(berth, unnamed, variables):
             small, large = (
                 until("the answer is stored", lambda: berth.state("document", f"payments/{cart}")) for cart in ("small", "large")
@@ -56,3 +58,6 @@ class Recipes(unittest.TestCase):
         self.assertCountEqual(
             [call.body for call in provider.calls], [{"cart": "small", "amountCents": 900}, {"cart": "large", "amountCents": 5000}]
         )
+
+        berth.delete("berth-consumer", "connect/payments/feed:cart")
+        self.assertEqual(renamed.run("check").returncode, 0)

@@ -25,7 +25,8 @@ impl FromStr for Family {
 
 impl Family {
     /// The kinds to export: the `named` ones, or else all of the family. Fails if the entity has never existed, so that a misspelt
-    /// id does not pass for a family without data.
+    /// id does not pass for a family without data. Berth lists only the kinds that a credential may read, so a limited one must
+    /// name them.
     pub(super) async fn kinds(&self, client: &Client, named: &[String]) -> anyhow::Result<Vec<String>> {
         let top = &self.top;
         let belongs = |kind: &str| kind == top.kind() || is_ancestor_kind(top.kind(), kind);
@@ -41,7 +42,17 @@ impl Family {
         let kinds = answer["kinds"].as_array().context("Berth has not listed its kinds")?;
         let below =
             kinds.iter().filter_map(|kind| kind["kind"].as_str()).filter(|kind| is_ancestor_kind(top.kind(), kind));
-        Ok(below.chain([top.kind()]).map(str::to_owned).collect())
+        let listed: Vec<&str> = below.chain([top.kind()]).collect();
+
+        match client.feed().from_now().limit(1).next().await {
+            Err(error) if error.code() == Some(&Code::Forbidden) => bail!(
+                "the credential may not read all kinds, so the family may have more than it can see. Use one with the role read, \
+                 or name the kinds to export: {}",
+                listed.join(" ")
+            ),
+            Err(error) if error.is_outage() => Err(error.into()),
+            _ => Ok(listed.into_iter().map(str::to_owned).collect()),
+        }
     }
 
     /// Narrows a feed as far as it can be. It may still have other ids that begin alike.

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::Flow;
 use super::position::PARTITIONS_FIRST;
+use super::renaming::Acting;
 use crate::driver::{Invalid, Sharing, Source, Unfit};
 
 pub(super) const KIND: &str = "berth-consumer";
@@ -34,6 +35,21 @@ pub(super) fn group(client: &Client, flow: &Flow, source: &dyn Source) -> Group 
     source.feed().unwrap_or(own).group(name)
 }
 
+/// The group as a reset needs it. There, `now` still means the flow's first start, so that the sink gets the same records again.
+pub(super) async fn group_for_reset(
+    client: &Client,
+    flow: &Flow,
+    source: &dyn Source,
+) -> Result<Group, berth_client::Error> {
+    let name = group_name(&flow.name, source);
+    if let Some(feed) = source.feed().filter(|_| flow.from_now.contains(&source.name()))
+        && let Some(first) = client.entity(KIND, &name).get().await?.state["from"].as_str()
+    {
+        return Ok(feed.from_time(first).group(name));
+    }
+    Ok(group(client, flow, source))
+}
+
 /// The group's partition that holds the lease for a partition of another source. Numbered partitions are spread evenly.
 pub(super) fn slot(partition: &str, slots: u16) -> u16 {
     let number = partition.parse().unwrap_or_else(|_| u64::from(blake3::hash(partition.as_bytes()).as_bytes()[0]));
@@ -47,10 +63,12 @@ pub(crate) async fn check(client: &Client, flow: &Flow, source: &dyn Source) -> 
     if source.sharing() == Sharing::Everywhere {
         return Ok(());
     }
-    let Err(error) = group(client, flow, source).status().await else { return Ok(()) };
+    let Err(error) = group(client, flow, source).status().await else {
+        return check_name(client, flow, source, false).await;
+    };
     let cause = match error.code() {
         Some(Code::NotFound | Code::Deleted | Code::Rejected) if !flow.without_start.contains(&source.name()) => {
-            return Ok(());
+            return check_name(client, flow, source, true).await;
         }
         Some(Code::NotFound | Code::Deleted | Code::Rejected) => {
             let skipping = if source.feed().is_some() { ", `from = \"now\"` to skip them, or a past time" } else { "" };
@@ -64,6 +82,11 @@ pub(crate) async fn check(client: &Client, flow: &Flow, source: &dyn Source) -> 
         _ => return Err(crate::feed::unfit("", &error)),
     };
     Err(Invalid::new("", cause).into())
+}
+
+async fn check_name(client: &Client, flow: &Flow, source: &dyn Source, is_new: bool) -> Result<(), Unfit> {
+    let Some(effects) = flow.effects.get(&source.name()) else { return Ok(()) };
+    Acting { effects, source: &source.name(), group: group_name(&flow.name, source), is_new }.check(client).await
 }
 
 /// Says why Berth would grant none of these sources a lease now: it does not answer, it is a copy whose flows are held, or it

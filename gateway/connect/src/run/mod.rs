@@ -15,6 +15,7 @@ mod joining;
 mod leases;
 mod operator;
 mod position;
+mod renaming;
 mod replays;
 mod rewind;
 mod runtime;
@@ -26,12 +27,12 @@ mod testing;
 mod tests;
 mod worker;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) use binding::Binding;
 pub(crate) use guard::Guard;
 pub(crate) use leases::{UNREACHED_VERSION, check as check_leases, obstacle as obstacle_to_leases};
-pub(crate) use operator::{Repair, repair};
+pub(crate) use operator::{Consent, Repair, repair};
 pub(crate) use runtime::{Runtime, is_due, presentable};
 pub(crate) use status::Progress;
 pub(crate) use supervisor::supervise;
@@ -46,6 +47,12 @@ pub(crate) struct Flow {
     pub(crate) sources: Vec<Box<dyn Source>>,
     /// The names of the sources that may only continue, because nobody has said where they begin.
     pub(crate) without_start: BTreeSet<String>,
+    /// The names of the sources that have `from = "now"`.
+    pub(crate) from_now: BTreeSet<String>,
+    /// For each source of the feed or a broker, a digest of the steps and the sink, if that sends commands or webhooks.
+    pub(crate) effects: BTreeMap<String, String>,
+    /// True if the commands of past records would take effect again, because only idempotency keys protect them.
+    pub(crate) may_repeat_commands: bool,
     pub(crate) steps: Steps,
     pub(crate) sink: Box<dyn Sink>,
     pub(crate) dead_letters: Option<Box<dyn DeadLetters>>,

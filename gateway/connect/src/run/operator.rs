@@ -13,6 +13,8 @@ use crate::feed::UNKNOWN_KIND_REMEDY;
 
 /// The leases of a killed process end within this time.
 const WAIT_MAX: Duration = Duration::from_secs(12);
+const REPEATS_COMMANDS: &str = "the flow makes commands of the feed, and those whose idempotency keys have expired would take effect \
+                                a second time. Add --accept-repeats to reset it anyway, or use `resume` to continue where it was";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Repair {
@@ -22,14 +24,29 @@ pub(crate) enum Repair {
     Reset,
 }
 
+/// The harm of a reset that the operator accepts.
+#[derive(Clone, Copy, Debug, Default, clap::Args)]
+pub(crate) struct Consent {
+    /// After a recovery or restore of Berth, goes on although commands of replayed dead letters may stay lost.
+    #[arg(long)]
+    accept_loss: bool,
+    /// For a flow from the feed to commands, goes on although the commands of old records take effect a second time.
+    #[arg(long)]
+    accept_repeats: bool,
+}
+
 /// Calls `say` with a line for each change.
 pub(crate) async fn repair(
     runtime: &Runtime,
     client: &Client,
     repair: Repair,
-    accepts_loss: bool,
+    consent: Consent,
     say: &(dyn Fn(&str) + Sync),
 ) -> Result<(), Error> {
+    if repair == Repair::Reset && runtime.flow.may_repeat_commands && !consent.accept_repeats {
+        return Err(Error::Fatal(REPEATS_COMMANDS.to_owned()));
+    }
+
     let (sources, others): (Vec<_>, Vec<_>) = runtime.flow.sources.iter().partition(|source| match repair {
         Repair::Resume => source.sharing() == Sharing::Leased,
         Repair::Reset => source.keeps_records(),
@@ -51,11 +68,12 @@ pub(crate) async fn repair(
         None => None,
     };
     if repair == Repair::Reset {
-        check_replayed(&runtime.flow, lineage.as_deref(), accepts_loss, say).await?;
+        check_replayed(&runtime.flow, lineage.as_deref(), consent.accept_loss, say).await?;
     }
     for (source, group) in groups {
         if repair == Repair::Reset {
-            match group.reset().await {
+            let reset = async { leases::group_for_reset(client, &runtime.flow, source).await?.reset().await };
+            match reset.await {
                 Err(error) if !is_absent(&error) => return Err(refused(&error)),
                 _ => {}
             }

@@ -30,6 +30,8 @@ const CONNECTIONS_MAX: usize = 1024;
 const WAIT_MAX: Duration = Duration::from_secs(20);
 /// When flows start again within a process, the port of the previous source closes a moment later.
 const PORT_PATIENCE: Duration = Duration::from_secs(1);
+const ID_MISSING: &str = "must say what tells two events apart, as in \"{/id}\". If two requests with the same content are always \
+                          the same event, set it to \"content\"";
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -40,7 +42,7 @@ pub(crate) struct Settings {
     signature: Option<Signature>,
     hmac: Option<Box<Hmac>>,
     record: Option<Pointer>,
-    id: Option<Template>,
+    id: Option<String>,
     /// How far a request's timestamp may be from our clock.
     tolerance: Option<HumanDuration>,
     #[serde(default)]
@@ -127,7 +129,12 @@ impl Settings {
         if self.tolerance.is_some() {
             return Err(Invalid::new("tolerance", "has no effect, because this source checks no time"));
         }
-        Ok(Layout { record: self.record.take().unwrap_or_default(), id: self.id.take() })
+        let id = match self.id.take() {
+            None => return Err(Invalid::new("id", ID_MISSING)),
+            Some(id) if id == "content" => None,
+            Some(id) => Some(Template::try_from(id).map_err(|cause| Invalid::new("id", cause))?),
+        };
+        Ok(Layout { record: self.record.take().unwrap_or_default(), id })
     }
 
     fn built_in(&self, scheme: Scheme) -> Result<Sender, Invalid> {
