@@ -228,3 +228,20 @@ async fn a_refused_erasure_names_its_query() {
     let refused = shop.find(&[]).await;
     assert!(refused.status == 422 && refused.text().contains("or a query"), "{}", refused.text());
 }
+
+#[tokio::test(start_paused = true)]
+async fn reads_get_the_old_shape_only_after_a_failure() {
+    let shop = Shop::start(|config| config.cluster.shards = Some(1)).await.with_lines("").await;
+    // The pass needs several steps to reach the last lines.
+    for number in 0..400 {
+        shop.tag(&format!("{number:03}"), json!([])).await;
+    }
+    shop.tag("worst", json!(["bad"])).await;
+    let migrate = "(old) => old.tags.includes('bad') ? old.no.such : { tags: [...old.tags, 'new'] }";
+    shop.migrate_lines(&format!("stateVersion: 1, migrate: {migrate}")).await;
+
+    for (line, tags) in [("good", json!(["x", "new"])), ("worst", json!(["bad"]))] {
+        let answer = shop.0.get(&format!("/v1/entities/order.line/a/{line}")).await;
+        assert_eq!(answer.json()["state"]["tags"], tags, "{}", answer.text());
+    }
+}

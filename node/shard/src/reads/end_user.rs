@@ -293,7 +293,11 @@ impl EndUser {
         consistency: Consistency,
         patience: Duration,
     ) -> Result<EntityState, Error> {
-        let present = reader.present(key, consistency, patience).await?;
+        let mut present = reader.present(key, consistency, patience).await?;
+        if present.state.as_ref().is_ok_and(|read| reader.awaits_migration(key, read)) {
+            Box::pin(reader.after_migration(key)).await?;
+            present = reader.present(key, consistency, patience).await?;
+        }
         let judged = self.grounds(reader, key, &present).judge(&self.access, self.user(), key)?;
         self.shown(present.state, judged)
     }

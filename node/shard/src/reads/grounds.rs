@@ -1,5 +1,6 @@
 //! The states on which access rules are judged. A rule means the fields of its own deployment, so a state of an earlier
 //! state version proves nothing. Such a state is left out, and the owner migrates it ahead of the pass.
+//! So it does for an entity that is read by its id.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,12 +14,15 @@ use berth_shared::protocol::access::{Additions, User};
 use berth_shared::seam::BootInstant;
 
 use crate::reads::end_user::Present;
-use crate::reads::reader::{Error, Reader};
+use crate::reads::reader::{EntityState, Error, Reader};
 
 /// Limit on the migrations that reads of one shard wait for, and on the failed ones that it remembers.
 const MIGRATIONS_MAX: usize = 128;
 /// Time after which a read has a failed migration tried again.
 const FAILURE_TIME: Duration = Duration::from_secs(10);
+/// A read looks this often whether its entity is migrated. After that, the gateway tries again.
+const LOOKS_MAX: usize = 100;
+const LOOK_PAUSE: Duration = Duration::from_millis(5);
 
 /// States as JSON, each of the state version that the rules expect.
 #[derive(Debug, Default)]
@@ -112,6 +116,31 @@ pub(super) fn names(audience: &Audience, ancestor: &EntityKey) -> bool {
 }
 
 impl Reader {
+    /// True if the state has an earlier version than its kind.
+    pub(super) fn awaits_migration(&self, key: &EntityKey, read: &EntityState) -> bool {
+        let Some(stored) = read.state_version else { return false };
+        let registry = self.shard.registry();
+        let kind = registry.get(key.kind()).and_then(|kind| Some(kind.script()?.definition()));
+        kind.is_some_and(|kind| !kind.is_removed && stored < kind.state_version)
+    }
+
+    /// Returns once the entity is migrated, because a caller would mistake an earlier shape or unit for the present one. If its
+    /// migration fails, the stored state is all there is, and a finding counts such entities.
+    pub(super) async fn after_migration(&self, key: &EntityKey) -> Result<(), Error> {
+        for _ in 0..LOOKS_MAX {
+            let read = self.stored_resident(key).await.and_then(|resident| self.state_of(key, resident));
+            if !read.is_ok_and(|read| self.awaits_migration(key, &read)) {
+                return Ok(());
+            }
+            match self.want_migration(key) {
+                Error::Migrating(_) => self.shard.seams.spawner.sleep(LOOK_PAUSE).await,
+                Error::MigrationFailed(_) => return Ok(()),
+                error => return Err(error),
+            }
+        }
+        Err(Error::Migrating(key.kind().to_owned()))
+    }
+
     /// Asks for the migration of an entity, and returns the answer for a read that needs it.
     pub(super) fn want_migration(&self, key: &EntityKey) -> Error {
         if self.owned_in().is_none() {

@@ -79,9 +79,7 @@ pub enum Error {
          shownPast or SHOWN_PAST to true"
     )]
     PastHidden,
-    #[error(
-        "the access rules or an expiry need the state of an entity of the kind {0}, which is being migrated; try again"
-    )]
+    #[error("the request needs the state of an entity of the kind {0}, which is being migrated; try again")]
     Migrating(String),
     #[error(
         "the access rules need the state of an entity of the kind {0}, whose migration has failed; repair that kind's migrate, \
@@ -112,7 +110,8 @@ pub(crate) enum Warrant {
 }
 
 impl Reader {
-    /// Reads the state if the entity is in memory; `None` if it must be loaded, or wait for a split or its expiry, or has ancestors.
+    /// Reads the state if the entity is in memory; `None` if it must be loaded, or has ancestors, or must wait for a split,
+    /// its expiry or its migration.
     pub fn try_read(&self, key: &EntityKey) -> Option<Result<EntityState, Error>> {
         if key.has_parent() {
             return None;
@@ -121,6 +120,9 @@ impl Reader {
             Ok(warrant) => {
                 let resident = self.shard.resident(key).filter(|it| !self.may_have_expired(key, it))?;
                 let state = self.state_of(key, resident);
+                if state.as_ref().is_ok_and(|read| self.awaits_migration(key, read)) {
+                    return None;
+                }
                 self.check_key(warrant, key).and(state)
             }
             Err(_) if self.group.caretaker().is_some() => return None,
@@ -222,7 +224,11 @@ impl Reader {
     }
 
     pub(crate) async fn read_under(&self, warrant: Warrant, key: &EntityKey) -> Result<EntityState, Error> {
-        let state = self.lineage(key).await.and_then(|lineage| lineage.state(self, key));
+        let mut state = self.lineage(key).await.and_then(|lineage| lineage.state(self, key));
+        if state.as_ref().is_ok_and(|read| self.awaits_migration(key, read)) {
+            Box::pin(self.after_migration(key)).await?;
+            state = self.lineage(key).await.and_then(|lineage| lineage.state(self, key));
+        }
         self.confirm_key(warrant, key).await.and(state)
     }
 
