@@ -67,7 +67,8 @@ gates! {
     ISSUERS = 24,
     /// Nodes count only the entities that a query may have missed, so a gateway can refuse an answer that has such a count.
     INCOMPLETE_ANSWERS = 24,
-    /// A unique time is claimed by its instant, and not by its spelling. Stored values are claimed again.
+    /// A unique time is claimed by its instant, and not by its spelling. Stored values are claimed again, also after
+    /// each recovery.
     UNIQUE_INSTANTS = 24,
 }
 

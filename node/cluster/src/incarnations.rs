@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use berth_node_shard::SYSTEM_SHARD;
-use berth_node_shard::state::incarnation::is_of_earlier_incarnation;
+use berth_node_shard::state::incarnation::{is_of_earlier_incarnation, recoveries_between};
 use berth_node_shard::table::{Replica, ShardTable};
 use berth_node_storage::disk::Disk;
 use berth_node_transport::peers::Peers;
@@ -85,6 +85,11 @@ impl Incarnations {
         terms.insert(shard.0, term);
         self.changed.notify_one();
         term
+    }
+
+    /// The sum of the incarnations of all shards.
+    pub fn recoveries(&self) -> u64 {
+        self.terms.lock().values().map(|term| u64::from(recoveries_between(0, *term))).sum()
     }
 
     /// Notes the terms in which nodes say that they own shards.

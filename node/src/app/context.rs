@@ -111,6 +111,7 @@ impl NodeContext {
         let shard_table = ShardTable::new(shard_count::find_shards(node, &opened, cluster, listener, answerer).await?);
         let (disk, table) = (node.disk.clone(), shard_table.clone());
         let incarnations = Arc::new(seams.spawner.blocking(move || Incarnations::open(&*disk, table)).await);
+        node.program.note_recoveries(incarnations.recoveries());
         let links = Links {
             node: opened.identity.node,
             gossip: opened.gossip.clone(),

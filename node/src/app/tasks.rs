@@ -178,7 +178,12 @@ pub(super) fn follow_cluster(node: &Node, context: &NodeContext) {
     node.while_running(context.stored_identity.clone().follow_members(context.links.plans.clone(), seams.clone()));
     let known = &context.incarnations;
     node.while_running(incarnations::follow(context.links.clone(), known.clone(), seams.clone()));
-    node.while_running(incarnations::store(known.clone(), Arc::downgrade(&node.disk), seams.clone()));
+    node.while_running(incarnations::store(
+        known.clone(),
+        node.program.clone(),
+        Arc::downgrade(&node.disk),
+        seams.clone(),
+    ));
 }
 
 /// Starts the tasks that watch for a full disk, for large shards, and for replicas that contradict each other.

@@ -8,6 +8,7 @@ use berth_shared::seam::Seams;
 use crate::cluster::incarnations::Incarnations;
 use crate::disk::Disk;
 use crate::links::Links;
+use crate::shard::kinds::Program;
 
 /// Least time between two passes over gossip, and between two writes of the file.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -27,10 +28,12 @@ pub(crate) async fn follow(links: Links, incarnations: Arc<Incarnations>, seams:
     }
 }
 
-/// Stores each change, until dropped.
-pub(crate) async fn store(incarnations: Arc<Incarnations>, disk: Weak<dyn Disk>, seams: Seams) {
+/// Stores each change, and tells the node's shards of it, until dropped.
+pub(crate) async fn store(incarnations: Arc<Incarnations>, program: Arc<Program>, disk: Weak<dyn Disk>, seams: Seams) {
     loop {
         incarnations.changed.notified().await;
+        program.note_recoveries(incarnations.recoveries());
+
         let (stored, disk) = (incarnations.clone(), disk.clone());
         let store = move || disk.upgrade().map_or(Ok(()), |disk| stored.store(&*disk));
         if let Err(error) = seams.spawner.blocking(store).await {

@@ -178,6 +178,31 @@ async fn rust_claims_after_releases_and_rollbacks() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn claims_that_a_recovery_has_lost_return() {
+    let mut cluster = TestCluster::nodes(3).shards(2).kinds(kinds::<true>()).with_gateway().start().await;
+    assert!(gets(&cluster, "ann", "ann").await);
+    await_claims(&cluster).await;
+
+    // This stands for a survivor that has the holder's write, but not the claim's.
+    let claims = cluster.get("/v1/entities/berth-unique").await.json();
+    let claim = format!("/v1/entities/berth-unique/{}", claims["entities"][0]["id"].as_str().unwrap());
+    assert_eq!(cluster.ask("DELETE", &claim, &[], "").await.status, 204);
+    cluster.pass(1).await;
+    cluster.stop(1).await;
+    cluster.stop(2).await;
+    cluster.pass(15).await;
+
+    for lost in cluster.ask_node(0, "GET", "/v1/recovery", "").await.json()["shards"].as_array().unwrap() {
+        let path = format!("/v1/recovery/{}", lost["shard"].as_str().unwrap());
+        let answer = cluster.ask_node(0, "POST", &path, &json!({ "confirm": lost["confirm"] }).to_string()).await;
+        assert_eq!(answer.status, 200, "{}", answer.text());
+    }
+    cluster.pass(10).await;
+    await_claims(&cluster).await;
+    assert!(!gets(&cluster, "bob", "ann").await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_shared_value_stays_taken_until_its_last_holder_goes() {
     let mut cluster = TestCluster::nodes(1).shards(1).kinds(kinds::<false>()).with_gateway().start().await;
     for id in ["ann", "bob", "cy"] {

@@ -54,7 +54,7 @@ pub(in crate::executor) fn verdict_without_kind(
 /// rollback, entities may take values without any claim.
 pub(in crate::executor) fn claim_mark(shard: &Shard, kind: &str) -> Option<AgendaChange> {
     let claimed = shard.machine().agenda.claim_mark(kind)?.declaration;
-    let declared = shard.unique_fields(&shard.registry(), kind).map_or(0, |fields| fields.declaration());
+    let declared = shard.claimed_declaration(&shard.registry(), kind).unwrap_or(0);
     (claimed != declared).then(|| ClaimMark::first(declared).row(kind))
 }
 

@@ -1,5 +1,6 @@
-//! Claims the unique values of stored entities, whenever their kind has another declaration or state version. Each step
-//! commits a [`ClaimMark`], from which the next owner continues. No entity gets an event or loses a value.
+//! Claims the unique values of stored entities, whenever their kind has another declaration or state version, and after a
+//! recovery of any shard. Each step commits a [`ClaimMark`], from which the next owner continues. No entity gets an
+//! event or loses a value.
 //!
 //! A step ends only when its claims are answered. So a complete mark means that the values are protected, and nodes whose
 //! code has no unique fields yet park only the claims of one step.
@@ -35,7 +36,7 @@ pub fn claim_marks(shard: &Shard) -> Vec<(&'static str, ClaimMark)> {
     let served = registry.iter().filter(|kind| kind.script().is_none_or(|script| !script.definition().is_removed));
 
     let mark_of = |kind: &'static str| {
-        let declaration = shard.unique_fields(&registry, kind)?.declaration();
+        let declaration = shard.claimed_declaration(&registry, kind)?;
         let stored = shard.machine().agenda.claim_mark(kind).filter(|mark| mark.declaration == declaration).cloned();
         let mut mark = stored.unwrap_or_else(|| ClaimMark::first(declaration));
         // Both halves of a split inherit all ids.
@@ -65,7 +66,15 @@ pub(super) async fn run(owner: &Owner) {
             () = claim_kinds(owner) => version.exceeds(earlier).await,
         }
     }
-    claim_kinds(owner).await;
+
+    let mut recoveries = owner.shard.state.program.recoveries().subscribe();
+    loop {
+        tokio::select! {
+            biased;
+            _ = recoveries.changed() => {}
+            () = claim_kinds(owner) => drop(recoveries.changed().await),
+        }
+    }
 }
 
 async fn claim_kinds(owner: &Owner) {

@@ -12,8 +12,8 @@ const UNCLAIMED_MAX: usize = 32;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClaimMark {
-    /// The kind's [declaration](berth_node_entity::uniqueness::UniqueFields::declaration), or 0 once code without one has
-    /// changed an entity.
+    /// The kind's [declaration](berth_node_entity::uniqueness::UniqueFields::declaration) plus the cluster's recoveries, or 0
+    /// once code without a declaration has changed an entity.
     pub(crate) declaration: u64,
     /// The entities after this id are still to be visited. `None` once all are done.
     pub after: Option<String>,

@@ -69,6 +69,14 @@ impl Shard {
         Some(if has_instants { fields } else { fields.by_spelling() }.clone())
     }
 
+    /// What the kind's stored values must have been claimed for. It also changes with each recovery, which may lose claims.
+    pub(crate) fn claimed_declaration(&self, registry: &Registry, kind: &str) -> Option<u64> {
+        let program = &self.state.program;
+        let counts_recoveries = program.version().allows(ClusterVersion::UNIQUE_INSTANTS);
+        let recoveries = if counts_recoveries { *program.recoveries().borrow() } else { 0 };
+        Some(self.unique_fields(registry, kind)?.declaration().wrapping_add(recoveries))
+    }
+
     /// Those of the whole node.
     pub fn penalties(&self) -> &Arc<penalties::Penalties> {
         self.state.program.penalties()

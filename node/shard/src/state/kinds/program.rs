@@ -40,6 +40,8 @@ pub struct Program {
     first: ArcSwapOption<Registry>,
     /// The newest version, unless [`Self::follow`] was called.
     version: ArcSwap<Committed>,
+    /// The sum of the incarnations of all shards, as far as this node knows them.
+    recoveries: watch::Sender<u64>,
 }
 
 /// An index from the node's settings, whose kind may be a deployed one.
@@ -69,6 +71,7 @@ impl Program {
             newest_id,
             first,
             version: ArcSwap::from_pointee(Committed::new(ClusterVersion::NEWEST)),
+            recoveries: watch::Sender::default(),
         }
     }
 
@@ -103,6 +106,15 @@ impl Program {
 
     pub(crate) fn version(&self) -> Arc<Committed> {
         self.version.load_full()
+    }
+
+    /// Takes a number that rises whenever a shard of the cluster may have lost writes.
+    pub fn note_recoveries(&self, count: u64) {
+        self.recoveries.send_if_modified(|known| std::mem::replace(known, count) != count);
+    }
+
+    pub(crate) fn recoveries(&self) -> &watch::Sender<u64> {
+        &self.recoveries
     }
 
     /// The kinds that clients can use. A shard may have those of an earlier deployment for a moment.
