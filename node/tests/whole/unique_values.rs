@@ -185,7 +185,7 @@ async fn claims_that_a_recovery_has_lost_return() {
 
     // This stands for a survivor that has the holder's write, but not the claim's.
     let claims = cluster.get("/v1/entities/berth-unique").await.json();
-    let claim = format!("/v1/entities/berth-unique/{}", claims["entities"][0]["id"].as_str().unwrap());
+    let claim = format!("/v1/entities/berth-unique/{}?force=true", claims["entities"][0]["id"].as_str().unwrap());
     assert_eq!(cluster.ask("DELETE", &claim, &[], "").await.status, 204);
     cluster.pass(1).await;
     cluster.stop(1).await;

@@ -44,7 +44,9 @@ impl Family {
             kinds.iter().filter_map(|kind| kind["kind"].as_str()).filter(|kind| is_ancestor_kind(top.kind(), kind));
         let listed: Vec<&str> = below.chain([top.kind()]).collect();
 
-        match client.feed().from_now().limit(1).next().await {
+        // A credential that covers every kind may also ask for a child kind that nobody has declared.
+        let undeclared = client.entity(format!("{}.undeclared", top.kind()), format!("{}/any", top.id()));
+        match undeclared.get().await {
             Err(error) if error.code() == Some(&Code::Forbidden) => bail!(
                 "the credential may not read all kinds, so the family may have more than it can see. Use one with the role read, \
                  or name the kinds to export: {}",

@@ -35,19 +35,15 @@ pub(super) fn group(client: &Client, flow: &Flow, source: &dyn Source) -> Group 
     source.feed().unwrap_or(own).group(name)
 }
 
-/// The group as a reset needs it. There, `now` still means the flow's first start, so that the sink gets the same records again.
-pub(super) async fn group_for_reset(
-    client: &Client,
-    flow: &Flow,
-    source: &dyn Source,
-) -> Result<Group, berth_client::Error> {
+/// Forgets the positions of the group. `now` still means the flow's first start, so that the sink gets the same records again.
+pub(super) async fn reset(client: &Client, flow: &Flow, source: &dyn Source) -> Result<(), berth_client::Error> {
     let name = group_name(&flow.name, source);
     if let Some(feed) = source.feed().filter(|_| flow.from_now.contains(&source.name()))
         && let Some(first) = client.entity(KIND, &name).get().await?.state["from"].as_str()
     {
-        return Ok(feed.from_time(first).group(name));
+        return feed.from_time(first).group(name).reset().await;
     }
-    Ok(group(client, flow, source))
+    group(client, flow, source).reset().await
 }
 
 /// The group's partition that holds the lease for a partition of another source. Numbered partitions are spread evenly.

@@ -4,10 +4,11 @@
 use std::time::Duration;
 
 use berth_client::{Assignment, Client, Code, Group, ManualMember, Report};
+use futures_util::future::OptionFuture;
 use tokio::time::{Instant, sleep};
 
 use super::binding::{self, Objection};
-use super::{Flow, Runtime, leases, position};
+use super::{Flow, Guard, Runtime, leases, position};
 use crate::driver::{Error, Receipts, Sharing, Source};
 use crate::feed::UNKNOWN_KIND_REMEDY;
 
@@ -43,10 +44,6 @@ pub(crate) async fn repair(
     consent: Consent,
     say: &(dyn Fn(&str) + Sync),
 ) -> Result<(), Error> {
-    if repair == Repair::Reset && runtime.flow.may_repeat_commands && !consent.accept_repeats {
-        return Err(Error::Fatal(REPEATS_COMMANDS.to_owned()));
-    }
-
     let (sources, others): (Vec<_>, Vec<_>) = runtime.flow.sources.iter().partition(|source| match repair {
         Repair::Resume => source.sharing() == Sharing::Leased,
         Repair::Reset => source.keeps_records(),
@@ -63,17 +60,14 @@ pub(crate) async fn repair(
     }
     let Flow { guard, dead_letters, sink, .. } = &runtime.flow;
     // This comes first, so that a recovery during the repair is not accepted with it.
-    let lineage = match guard {
-        Some(guard) => Some(guard.present().await?),
-        None => None,
-    };
+    let lineage = OptionFuture::from(guard.as_ref().map(Guard::present)).await.transpose()?;
     if repair == Repair::Reset {
+        check_repeats(&runtime.flow, consent)?;
         check_replayed(&runtime.flow, lineage.as_deref(), consent.accept_loss, say).await?;
     }
     for (source, group) in groups {
         if repair == Repair::Reset {
-            let reset = async { leases::group_for_reset(client, &runtime.flow, source).await?.reset().await };
-            match reset.await {
+            match leases::reset(client, &runtime.flow, source).await {
                 Err(error) if !is_absent(&error) => return Err(refused(&error)),
                 _ => {}
             }
@@ -117,6 +111,11 @@ pub(crate) async fn repair(
         say(&format!("{} keeps no record that is done, and continues where it was", source.name()));
     }
     Ok(())
+}
+
+fn check_repeats(flow: &Flow, consent: Consent) -> Result<(), Error> {
+    let is_refused = flow.may_repeat_commands && !consent.accept_repeats;
+    if is_refused { Err(Error::Fatal(REPEATS_COMMANDS.to_owned())) } else { Ok(()) }
 }
 
 /// A reset cannot send the commands of replayed letters again, because the letters may have been edited and are gone. After a
