@@ -138,8 +138,8 @@ class Search {
     for (const reach of [10, PAGE_SIZE / 2]) {
       const { events } = await this.#read(key, Math.max(version - reach, 0), 2 * reach);
       const event = events.find((each) => each.version === version);
-      // A summary stands for events that are gone.
-      if (!event || event.type === "berth-summary") return null;
+      // A summary stands for events that are gone, unless an undeletion has written it.
+      if (!event || (event.type === "berth-summary" && event.causation !== "undeleted")) return null;
       const isWhole =
         events.length < 2 * reach || (events.at(-1)?.time !== event.time && events[0].time !== event.time);
       if (isWhole || reach > 10) return this.#decisions.get(`${key}@${event.time}`);

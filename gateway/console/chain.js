@@ -1,7 +1,7 @@
 // The card that shows a chain as one timeline: a command or timer, and the messages, answers and calls that followed from it
 // across entities, with those that are still pending.
 
-import { originOf } from "./causes.js";
+import { causeOf, originOf } from "./causes.js";
 import { STEPS_MAX, findChain, micros } from "./chain-search.js";
 import { h } from "./dom.js";
 import { count, duration, plural, time } from "./format.js";
@@ -164,6 +164,7 @@ function row(step, index, steps, isSelected) {
  */
 function because({ key, last }, steps) {
   const origin = originOf(key, last);
+  if (last.causation === "undeleted" || last.causation === "expired") return causeOf(key, last);
   if (!origin) return last.principal ? ["Command by ", verbatim(last.principal)] : "Command of a client, or a timer";
   const sent = steps.findIndex((step) => step.key === origin.key && String(step.version) === origin.version);
   const place = sent < 0 ? `version ${origin.version}` : `step ${sent + 1}`;

@@ -148,13 +148,16 @@ function creator(kind, signal) {
 }
 
 /**
- * The values of "is one of" are typed as a JSON array, or as texts between commas.
+ * The values of "is one of" are typed as a JSON array, or between commas. Numbers and booleans get no quotes, so that the gateway
+ * reads them by the field's type.
  * @param {string} operator
  * @param {string} text
  */
 function operand(operator, text) {
   if (operator !== "in" || text.trimStart().startsWith("[")) return text;
-  return JSON.stringify(text.split(",").map((each) => each.trim()));
+  const values = text.split(",").map((each) => each.trim());
+  const isBare = (/** @type {string} */ value) => /^(-?(0|[1-9]\d*)(\.\d+)?|true|false)$/.test(value);
+  return `[${values.map((value) => (isBare(value) ? value : JSON.stringify(value))).join(",")}]`;
 }
 
 /**

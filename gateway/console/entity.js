@@ -6,11 +6,12 @@ import { commandCard } from "./command.js";
 import { h, render } from "./dom.js";
 import { familyCard } from "./family.js";
 import { count } from "./format.js";
+import { present } from "./history.js";
 import { badge, empty, explain, failure, loading, verbatim } from "./notices.js";
 import { stateCard } from "./past.js";
 import { fetchPending, pendingCard } from "./pending.js";
 import { followPlacement } from "./placement.js";
-import { poll, whileVisible } from "./poll.js";
+import { attempt, poll, whileVisible } from "./poll.js";
 import { removalButtons } from "./removal.js";
 import { link, numberParam } from "./routes.js";
 import { timelineCard } from "./timeline.js";
@@ -58,6 +59,8 @@ function follow({ root, signal, access }, entity, title) {
   let error;
   let isConnected = true;
   let frame = 0;
+  /** The version of the latest tombstone that is known to be an erasure. */
+  let erasedAt = 0;
   /** @type {import("./poll.js").Loaded<import("./pending.js").Agenda>} */
   let agenda = {};
   /** @type {Subject} */
@@ -77,11 +80,12 @@ function follow({ root, signal, access }, entity, title) {
     frame ||= requestAnimationFrame(() => {
       frame = 0;
       const { head } = subject;
+      const isErased = erasedAt > 0 && head?.version === erasedAt;
       const removals =
         head &&
         numberParam("chain") === null &&
-        removalButtons(entity, head, agenda.data?.may, family.mayHaveChildren());
-      const status = head && !error && [badges(head, isConnected), removals];
+        removalButtons(entity, { ...head, isErased }, agenda.data?.may, family.mayHaveChildren());
+      const status = head && !error && [badges(head, isErased, isConnected), removals];
       const waiting = isConnected
         ? loading("the entity")
         : empty("No answer yet", "The gateway or the entity's shard is unavailable. The console keeps trying.");
@@ -98,8 +102,18 @@ function follow({ root, signal, access }, entity, title) {
   /** @param {import("./client/index.js").Update} update */
   function onUpdate(update) {
     [subject.head, error] = [update, undefined];
+    if (!update.exists && update.version > 0) void readTombstone(update.version);
     refresh();
   }
+
+  /** @param {number} version */
+  async function readTombstone(version) {
+    const { data } = await attempt(entity.history({ after: present(version - 1), limit: 1, signal }));
+    if (!Object(data?.events[0]?.data).erased) return;
+    erasedAt = Math.max(erasedAt, version);
+    draw();
+  }
+
   const onStatus = (/** @type {boolean} */ connected) => {
     isConnected = connected;
     draw();
@@ -121,11 +135,13 @@ function follow({ root, signal, access }, entity, title) {
 
 /**
  * @param {import("./client/index.js").Update} head
+ * @param {boolean} isErased
  * @param {boolean} isConnected
  */
-function badges({ exists, version }, isConnected) {
+function badges({ exists, version }, isErased, isConnected) {
+  const removal = isErased ? "Erased" : "Deleted";
   return [
-    exists ? badge("plain", `Version ${count(version)}`) : badge("warn", version ? "Deleted" : "Does not exist yet"),
+    exists ? badge("plain", `Version ${count(version)}`) : badge("warn", version ? removal : "Does not exist yet"),
     isConnected ? badge("good", "Live") : badge("bad", "Reconnecting"),
   ];
 }

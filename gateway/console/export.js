@@ -38,7 +38,7 @@ const FORMATS = {
 
 /**
  * @param {Entity} entity
- * @param {number} top The newest version.
+ * @param {number} top The newest known version, which only scales the bar of progress.
  */
 export async function exportHistory(entity, top) {
   const [filter, cancel] = [currentFilter(), new AbortController()];
@@ -55,7 +55,7 @@ export async function exportHistory(entity, top) {
         show();
       };
       progress(0);
-      const result = await attempt(collect(entity, top, FORMATS[ending], matcher(filter), progress, cancel.signal));
+      const result = await attempt(collect(entity, FORMATS[ending], matcher(filter), progress, cancel.signal));
       if (cancel.signal.aborted) return;
       [read, error] = [null, result.error];
       if (!result.data) return show();
@@ -91,23 +91,22 @@ export async function exportHistory(entity, top) {
 
 /**
  * @param {Entity} entity
- * @param {number} top
  * @param {Format} format
  * @param {(event: HistoryEvent) => boolean} matches
  * @param {(version: number) => void} progress
  * @param {AbortSignal} signal
  */
-async function collect(entity, top, { type, head, line }, matches, progress, signal) {
+async function collect(entity, { type, head, line }, matches, progress, signal) {
   const parts = [new Blob([head])];
   let [events, size] = [0, 0];
-  for await (const page of pagesOf(entity, 0, top, signal)) {
+  for await (const page of pagesOf(entity, 0, Infinity, signal)) {
     const lines = page.filter(matches).map(line);
     const part = new Blob(lines);
     parts.push(part);
     [events, size] = [events + lines.length, size + part.size];
     if (size > FILE_BYTES_MAX)
       throw new Error(`the file would have over ${bytes(FILE_BYTES_MAX)}; filter the events, or use “berth history”`);
-    progress(page.at(-1)?.version ?? top);
+    progress(page.at(-1)?.version ?? 0);
   }
   return { file: new Blob(parts, { type }), events };
 }

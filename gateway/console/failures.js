@@ -15,6 +15,7 @@ import { entityLink, link } from "./routes.js";
  * @property {string} principal
  * @property {string} outcome
  * @property {string | null} reason
+ * @property {string[]} fields The places of an invalid body, as JSON Pointers.
  * @property {string} traceId
  *
  * @typedef {{ failed: Command[], rejected: Command[] }} Lists
@@ -60,7 +61,7 @@ export function failuresView({ root, signal }) {
  * @param {string} advice
  */
 function list(title, tone, commands, advice) {
-  const rows = commands.map(({ atMillis, entity, command, principal, outcome, reason, traceId }) =>
+  const rows = commands.map(({ atMillis, entity, command, principal, outcome, reason, fields, traceId }) =>
     h(
       "tr",
       null,
@@ -68,9 +69,14 @@ function list(title, tone, commands, advice) {
       h("td", null, h("a", { href: entityLink(entity) }, verbatim(entity))),
       h("td", null, verbatim(command)),
       h("td", null, principal ? verbatim(principal) : h("span.muted", null, "anonymous")),
-      h("td", null, badge(tone, outcome), reason && [" ", verbatim(reason)]),
+      h("td", null, badge(tone, outcome), reason && [" ", verbatim(reason)], fields.map(place)),
       h("td", null, h("a", { href: link(["activity"], { trace: traceId }) }, h("code", null, traceId))),
     ),
   );
   return rows.length ? card(title, advice, table(title, COLUMNS, rows)) : card(title, null, empty("None so far"));
+}
+
+/** @param {string} pointer */
+function place(pointer) {
+  return [" ", h("code", null, verbatim(pointer.slice(1) || "the whole body"))];
 }

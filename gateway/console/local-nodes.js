@@ -1,7 +1,7 @@
 // The buttons that add, drain, kill and start the nodes of a one-process cluster. Other clusters have none.
 
 import { call } from "./api.js";
-import { announce, h } from "./dom.js";
+import { announce, dialog, h } from "./dom.js";
 import { failure } from "./notices.js";
 import { attempt } from "./poll.js";
 
@@ -64,6 +64,7 @@ export function nodeControls(draw, mayChange) {
    */
   function button({ name }, action) {
     const { label, title, done } = TEXTS[action];
+    const act = async () => (action !== "drain" || (await confirmDrain(name))) && change(`/${name}/${action}`, done);
     const props = {
       key: action === "drain" ? "drain" : "power",
       type: "button",
@@ -72,7 +73,7 @@ export function nodeControls(draw, mayChange) {
       "aria-label": `${label} ${name}`,
       "aria-disabled": isBusy && "true",
       // The second click of a double click would undo the first.
-      onclick: (/** @type {MouseEvent} */ event) => event.detail < 2 && change(`/${name}/${action}`, done),
+      onclick: (/** @type {MouseEvent} */ event) => event.detail < 2 && act(),
     };
     return h("button", props, label);
   }
@@ -99,4 +100,16 @@ export function nodeControls(draw, mayChange) {
       },
     };
   };
+}
+
+/** @param {string} name */
+function confirmDrain(name) {
+  return dialog(`Drain ${name}?`, (draw, close) => {
+    const actions = [
+      h("button", { type: "button", autofocus: true, onclick: () => close("") }, "Keep it"),
+      h("button.danger", { type: "button", onclick: () => close("yes") }, "Drain it"),
+    ];
+    const effect = "It hands its shards to the other nodes. Then the node and its folder are removed for good.";
+    draw(h("div.stack", null, h("p", null, effect), h("div.actions", null, actions)));
+  });
 }

@@ -227,6 +227,7 @@ function comparison({ after, before, event, difference: { lines, changes } }) {
   let summary = `${changes ? plural(changes, "change") : "No change"} since version ${count(before.version)}`;
   if (before.state === undefined)
     summary = before.isRemoved ? `Version ${count(before.version)} is no longer kept` : "Created";
+  if (before.state === undefined && event?.causation === "undeleted") summary = "Undeleted";
   if (after.state === undefined) summary = "Deleted";
   const isWhole = current().params.has("whole");
   const isFoldable = changes > 0 && before.state !== undefined && lines.length > UNFOLDED_LINES_MAX;

@@ -32,7 +32,7 @@ const TEXTS = {
 
 /**
  * @param {Entity} entity
- * @param {Update} head
+ * @param {Update & { isErased: boolean }} head
  * @param {May | undefined} may Without it, the gateway's refusal tells the user.
  * @param {boolean} mayHaveChildren
  */
@@ -44,7 +44,7 @@ export function removalButtons(entity, head, may, mayHaveChildren) {
       { key: action, type: "button", onclick: () => remove(entity, action, may, mayHaveChildren) },
       `${TEXTS[action].verb}…`,
     );
-  const first = head.exists ? button("delete") : undeleteButton(entity, head);
+  const first = head.exists ? button("delete") : !head.isErased && undeleteButton(entity, head);
   return head.version > 0 && h("div.tools", null, first, button("erase"));
 }
 

@@ -177,6 +177,8 @@ function withEntities() {
     await page.keyboard.type("ed\n");
     await sees(card(page, "Timeline"), "Earlier events are no longer kept");
     assert.deepEqual(await types(), ["berth-deleted"]);
+    await sees(page.locator(".heading"), "Erased");
+    assert.equal(await button(page, "Undelete…").count(), 0);
   });
 
   it("a deletion can be undone", async ({ page, visit }) => {
@@ -188,6 +190,9 @@ function withEntities() {
     await dialog.locator("button:not([aria-disabled])", { hasText: "Undelete it" }).click();
     await sees(card(page, "Timeline"), "Undeleted");
     assert.deepEqual((await counter.get()).state, { value: 3 });
+    await sees(card(page, "State"), "Undeleted");
+    await page.getByRole("link", { name: "Chain of version 3" }).click();
+    await sees(card(page, "Chain"), "counter/missed at version 3");
   });
 
   it("a deletion can be undone, but not the loss of a result", async ({ page, visit }) => {
@@ -244,8 +249,9 @@ function withEntities() {
     await timeline.getByRole("link", { name: "Search older" }).click();
     await timeline.getByRole("link", { name: "Version 1: displayed" }).waitFor();
 
-    const exported = async (format) => {
+    const exported = async (format, meanwhile) => {
       await button(timeline, "Export…").click();
+      await meanwhile?.();
       await page.getByLabel(format).check();
       const [download] = await Promise.all([page.waitForEvent("download"), button(page, "Export").click()]);
       return readFileSync(await download.path(), "utf8");
@@ -263,9 +269,9 @@ function withEntities() {
     await sees(timeline, "No event matches");
     await button(timeline, "Remove the filter").click();
     await sees(timeline, "20,978–21,002 of 21,002");
-    const events = (await exported("JSON Lines")).trimEnd().split("\n").map(parseJson);
+    const events = (await exported("JSON Lines", () => entity.execute("turn", { times: 1 }))).trimEnd().split("\n").map(parseJson);
     assert.deepEqual(events[0], (await entity.history({ limit: 1 })).events[0]);
-    assert.ok(events.length === 21_002 && events.every(({ version }, index) => version === index + 1));
+    assert.ok(events.length === 21_003 && events.every(({ version }, index) => version === index + 1));
   });
 
   it("a search keeps the prefix, and offers only orders with an index", async ({ page, visit }) => {
@@ -288,6 +294,12 @@ function withEntities() {
     // No index has this order without the condition.
     await page.getByRole("link", { name: "Remove the condition" }).click();
     await shows(ids, ["eu-1", "eu-2", "eu-3", "us-1"]);
+
+    await page.locator("select[name=field]").selectOption("totalCents");
+    await page.locator("select[name=operator]").selectOption("in");
+    await page.getByLabel("Value").fill("100, 400");
+    await button(page, "Filter").click();
+    await shows(ids, ["eu-2", "us-1"]);
   });
 
   it("the form and its JSON keep what was typed", async ({ page, visit }) => {

@@ -337,6 +337,7 @@ function ofOneNode() {
     await visit(["failures"]);
     await sees(card(page, "Failed commands"), failed.traceId);
     await sees(card(page, "Rejected commands"), rejected.traceId);
+    await sees(card(page, "Rejected commands"), /^times$/);
     assert.doesNotMatch(await page.locator("main").innerText(), /private/);
     await card(page, "Failed commands").getByRole("link", { name: "turnstile/broken" }).click();
     await sees(page, "jammed");

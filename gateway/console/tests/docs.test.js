@@ -8,7 +8,8 @@ import { keyOf, secret } from "./scenarios.js";
 
 async function openDocs(context, kinds, settings) {
   const config = `node.scripts.time_max = "5s"\n${settings}`;
-  const [cluster, browser] = await Promise.all([startBerth({ shards: 1, config, args: ["--kinds", join(root, kinds)] }), launch()]);
+  const args = kinds ? ["--kinds", join(root, kinds)] : [];
+  const [cluster, browser] = await Promise.all([startBerth({ shards: 1, config, args }), launch()]);
   context.after(() => Promise.all([browser.close(), cluster.stop()]));
   await until("the kinds", () => cluster.gateway.log().includes("/docs"));
   const { page, problems } = await openPage(browser);
@@ -26,7 +27,7 @@ async function picture(page, name) {
 }
 
 /** Sends an operation as the page has filled it in, apart from `fields`. */
-async function execute(page, block, fields = {}) {
+async function execute(page, block, fields = {}, body = undefined) {
   // Every open operation is drawn again after each change.
   for (const open of await page.locator(".opblock.is-open .opblock-summary-control").all()) await open.click();
   await block.locator(".opblock-summary-control").click();
@@ -35,6 +36,7 @@ async function execute(page, block, fields = {}) {
     await block.locator(`[data-param-name="${name}"] input`).fill(value);
     await page.keyboard.press("Enter");
   }
+  if (body) await block.locator("textarea").fill(body);
   const [response] = await Promise.all([page.waitForResponse(/\/v1\//), block.getByRole("button", { name: "Execute" }).click()]);
   await block.locator(".live-responses-table").waitFor();
   assert.ok(response.ok(), await response.text());
@@ -101,4 +103,17 @@ test("/docs prefills only valid bodies", async (context) => {
     if (!response.ok()) refused.push([data, await response.text()]);
   }
   assert.deepEqual([commands.length, refused, problems], [18, [], []]);
+});
+
+test("/docs keeps ids and numbers exact", async (context) => {
+  const { page, problems } = await openDocs(context, null, "");
+  const operation = (path) => page.locator(`.opblock-post:has([data-path="/v1/entities/${path}"])`);
+  const adding = operation("counter/{id}/add");
+  const added = await execute(page, adding, { id: "eu%2Falice" }, '{"by": 9007199254740993}');
+  assert.equal(added.answer.id, "eu/alice");
+  await adding.locator(".live-responses-table").getByText('"value": 9007199254740993').waitFor();
+  await picture(page, "docs-number");
+
+  await execute(page, operation("transfer/{id}/start"));
+  assert.deepEqual(problems, []);
 });

@@ -104,6 +104,8 @@ function forItsDeveloper() {
     await button(page, "Start node-4").click();
     await showsState(page, "node-4", "ready");
     await button(page, "Drain node-4").click();
+    await sees(page.getByRole("dialog"), "removed for good");
+    await button(page, "Drain it").click();
     await nodeCard(page, "node-4").waitFor({ state: "detached" });
   });
 
@@ -112,6 +114,7 @@ function forItsDeveloper() {
     await button(page, "Kill node-1").click();
     await showsState(page, "node-1", "killed");
     await button(page, "Drain node-2").click();
+    await button(page, "Drain it").click();
     await sees(page.getByRole("alert"), "Add or start a node first");
     await button(page, "Kill node-2").click();
     await sees(card(page, "Needs attention"), /No quorum for shards 0, 1, 2, 3, 4, 5.*Start the missing nodes/);

@@ -1,4 +1,4 @@
-//! Keeps the latest failed and rejected commands in memory, for the console. It has no bodies, and no text that could quote one.
+//! Keeps the latest failed and rejected commands in memory, for the console. Of a body, it has only the names of invalid fields.
 
 use std::collections::VecDeque;
 
@@ -31,6 +31,8 @@ pub(crate) struct FailedCommand {
     pub(crate) outcome: &'static str,
     /// The kind's own code of a rejection.
     pub(crate) reason: Option<String>,
+    /// The first invalid places of the body, as JSON Pointers.
+    pub(crate) fields: Vec<String>,
     pub(crate) trace_id: String,
 }
 

@@ -14,6 +14,9 @@ use crate::outcomes::PATIENCE_MIN;
 
 /// The log target of these lines.
 const REQUESTS: &str = "berth::requests";
+/// Limits on what the list of failures keeps of an invalid body.
+const FIELDS_MAX: usize = 3;
+const POINTER_CHARACTERS_MAX: usize = 100;
 /// The outcome of a request whose client has left.
 pub(crate) const ABANDONED: &str = "abandoned";
 
@@ -75,7 +78,9 @@ impl<'a> Running<'a> {
     }
 
     pub(super) fn note_problem(&self, problem: Problem, metrics: &Metrics, seams: &Seams) -> Problem {
-        let entry = self.entry(seams, problem.code().as_str(), problem.reason());
+        let mut entry = self.entry(seams, problem.code().as_str(), problem.reason());
+        let invalid = problem.content().errors.iter().take(FIELDS_MAX);
+        entry.fields = invalid.map(|error| error.pointer.chars().take(POINTER_CHARACTERS_MAX).collect()).collect();
         metrics.failed_commands.add(entry, problem.is_failure());
         problem.with_command(self.key.kind(), self.name)
     }
@@ -101,6 +106,7 @@ impl<'a> Running<'a> {
             principal: self.principal.name.to_string(),
             outcome,
             reason: reason.map(str::to_owned),
+            fields: Vec::new(),
             trace_id: TraceContext::parse(self.traceparent).map_or_default(|trace| trace.parent.trace_id_text()),
         }
     }

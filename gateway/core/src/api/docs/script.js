@@ -27,6 +27,32 @@ function plainText({ React: { createElement } }) {
 }
 
 /**
+ * The viewer would round large numbers when it indents a response. So it gets one that is indented already, as plain text.
+ * @param {{ React: { createElement: (component: unknown, attributes: object) => unknown } }} system
+ */
+function exactNumbers({ React: { createElement } }) {
+  /** @type {(original: unknown) => (properties: { content: unknown, contentType?: string }) => unknown} */
+  const responseBody = (original) => (properties) => {
+    const { content, contentType = "" } = properties;
+    const isJson = typeof content === "string" && /json/i.test(contentType);
+    return createElement(original, isJson ? { ...properties, content: indented(content), contentType: "text/plain" } : properties);
+  };
+  return { wrapComponents: { responseBody } };
+}
+
+/** @param {string} text */
+function indented(text) {
+  /** @type {(name: string, value: unknown, context?: any) => unknown} */
+  const keepDigits = (_, value, context) => (typeof value === "number" ? Reflect.get(JSON, "rawJSON")(context.source) : value);
+  try {
+    return JSON.stringify(JSON.parse(text, keepDigits), null, 2);
+  } catch {
+    // It has several lines of JSON, or the browser cannot keep the digits.
+    return text;
+  }
+}
+
+/**
  * The viewer parses the whole description whenever an operation is opened, which takes seconds. This gives it only that operation,
  * and the components that it refers to.
  * @param {{ fn: { resolveSubtree: (description: any, place: string[], options: unknown) => unknown } }} system
@@ -92,6 +118,7 @@ function adapt(description) {
  * @property {(pattern: string) => string} matching returns a random text for a pattern.
  * @property {number} variant tells the items of a set, and the keys of a map, apart.
  * @property {number} depth
+ * @property {string} [name] is that of the field. As its text, it keeps fields apart that must differ.
  */
 
 // From this depth on, optional parts are left out, so that recursive types end.
@@ -172,7 +199,7 @@ function sampleObject(schema, sampling) {
   const { properties = {}, required, minProperties = 0, maxProperties = Infinity } = schema;
   const members = new Map();
   for (const name of new Set([...required, ...(sampling.depth > DEPTH_USUAL ? [] : Object.keys(properties))]))
-    if (members.size < maxProperties) members.set(name, sample(properties[name], sampling));
+    if (members.size < maxProperties) members.set(name, sample(properties[name], { ...sampling, name }));
   const [pattern, entry = schema.additionalProperties] = Object.entries(schema.patternProperties ?? {})[0] ?? [];
   const isMap = typeof entry === "object" && sampling.depth <= DEPTH_USUAL;
   const count = Math.min(Math.max(minProperties, Number(isMap)), maxProperties, ITEMS_MAX);
@@ -195,9 +222,10 @@ function sampleArray({ prefixItems = [], items, minItems = 0, maxItems = Infinit
 }
 
 /** @type {(schema: any, sampling: Sampling) => string} */
-function sampleText({ format, pattern = "", minLength = 0, maxLength = Infinity }, { variant, matching }) {
+function sampleText({ format, pattern = "", minLength = 0, maxLength = Infinity }, { variant, matching, name }) {
   const suffix = variant ? variant.toString(36) : "";
-  const plain = ["string", "STRING", "1"].map((word) => word.padEnd(minLength, word).slice(0, maxLength - suffix.length) + suffix);
+  const words = [name || "string", "string", "STRING", "1"];
+  const plain = words.map((word) => word.padEnd(minLength, word).slice(0, maxLength - suffix.length) + suffix);
   const usual = FORMATS[format?.replace(/^idn-/, "").replace(/^(iri|uri-.*|iri-.*)$/, "uri")]?.(variant);
   const candidates = typeof usual === "string" ? [usual] : plain;
   try {
@@ -240,7 +268,7 @@ async function load() {
     if (!response.ok || !answer) throw new Error(answer?.detail ?? `the status is ${response.status}`);
     const viewer = Reflect.get(window, "SwaggerUIBundle")({
       domNode: place,
-      plugins: [plainText, quickResolver],
+      plugins: [plainText, exactNumbers, quickResolver],
       validatorUrl: null,
       filter: true,
       // Each operation has a dozen sample responses, and colouring them makes the page slow.
@@ -248,9 +276,11 @@ async function load() {
       tryItOutEnabled: true,
       defaultModelsExpandDepth: -1,
       operationsSorter: (/** @type {any} */ one, /** @type {any} */ other) => rank(one) - rank(other),
-      /** @param {{ headers: Record<string, string> }} request */
+      /** @param {{ url: string, headers: Record<string, string> }} request */
       requestInterceptor(request) {
         Object.assign(request.headers, authorization());
+        // The description asks for a percent-encoded id, and the viewer has encoded that once more.
+        request.url = request.url.replace(/\/v1\/[^?]*/, (path) => path.replaceAll(/%25(?=[\da-f]{2})/gi, "%"));
         return request;
       },
     });
