@@ -91,7 +91,7 @@ class OwnCluster(unittest.TestCase):
         reading, grouping = f"read:counter:{flow.prefix}", f"write:berth-consumer:connect/{flow.name}/"
         noting = f"write:berth-import:{flow.name}/"
         roles = {"first": [reading, grouping, noting], "second": [reading, grouping, noting], "member": [reading, grouping]}
-        roles["reader"] = [reading]
+        roles["reader"] = [reading, f"read:counter:{flow.name}"]
         roles["sender"] = [reading, "write:berth-consumer:connect/copy/", "write:document"]
         keys = {name: f"{name}-0123456789abcdef0123456789abcdef" for name in roles}
         hashes = {name: hashlib.sha256(key.encode()).hexdigest() for name, key in keys.items()}
@@ -124,9 +124,9 @@ class OwnCluster(unittest.TestCase):
                 flow.expect([1, 2])
                 self.assertNotIn("0123456789abcdef", connector.log())
 
-            flow.berth.command("counter", f"{flow.prefix}family", "add", {"by": 1})
+            flow.berth.command("counter", flow.name, "add", {"by": 1})
             reader = flow.connector(variables={**variables, "BERTH_TOKEN": keys["reader"]})
-            export = ("export", "--family", f"counter/{flow.prefix}family")
+            export = ("export", "--family", f"counter/{flow.name}")
             self.assertIn("name the kinds to export: counter", reader.run(*export).stderr)
             self.assertEqual(reader.run(*export, "counter").returncode, 0)
 
