@@ -63,6 +63,8 @@ gates! {
     STATUS_DOCUMENT = 24,
     /// Rules for reading may show further fields and events. Deployments may have such rules, and nodes tell watches of them.
     FIELDS_BY_READER = 24,
+    /// Nodes take linked commands. Those share a log entry, in which no record is applied after a dropped one of its family.
+    LINKED_COMMANDS = 24,
     /// The system shard stores the issuers of users' tokens.
     ISSUERS = 24,
     /// Nodes count only the entities that a query may have missed, so a gateway can refuse an answer that has such a count.

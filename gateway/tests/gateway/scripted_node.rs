@@ -286,6 +286,19 @@ fn survived(consistency: Consistency) -> Bytes {
     peer::encode(&Response::Survival { survival: Survival::Kept, seen }).unwrap()
 }
 
+fn refuse(incoming: Incoming, code: Code) {
+    let refusal = Refusal {
+        code,
+        detail: "said the node",
+        reason: None,
+        current_version: None,
+        replayed: false,
+        seen: None,
+        violations: vec![],
+    };
+    incoming.reply.send(peer::encode(&Response::Refused(refusal)).unwrap());
+}
+
 impl Handler for Script {
     fn handle(&self, mut incoming: Incoming) {
         if let Some(question) = Question::of(Role::Gateway, &incoming.payload) {
@@ -295,6 +308,13 @@ impl Handler for Script {
         while let Ok(Request::As { request, .. } | Request::Sheddable { request, .. } | Request::Upcast { request }) =
             peer::decode(&incoming.payload)
         {
+            incoming.payload = incoming.payload.slice_ref(request);
+        }
+        // It keeps no order, so it takes the commands of a chain only in their turns.
+        if let Ok(Request::Linked { link, request }) = peer::decode(&incoming.payload) {
+            if link.after.is_some() {
+                return refuse(incoming, Code::InProgress);
+            }
             incoming.payload = incoming.payload.slice_ref(request);
         }
         match peer::decode(&incoming.payload).unwrap() {
@@ -323,19 +343,7 @@ impl Handler for Script {
                 let response = peer::encode(&Response::WrongOwner { owner }).unwrap();
                 incoming.reply.send(response);
             }
-            Does::Refuse(code) => {
-                let detail = "said the node";
-                let refusal = Refusal {
-                    code,
-                    detail,
-                    reason: None,
-                    current_version: None,
-                    replayed: false,
-                    seen: None,
-                    violations: vec![],
-                };
-                incoming.reply.send(peer::encode(&Response::Refused(refusal)).unwrap());
-            }
+            Does::Refuse(code) => refuse(incoming, code),
             Does::Tell(last) => tell(incoming, last),
             Does::Abandon => drop(incoming),
             Does::Say(saying) => self.say(&saying, incoming),

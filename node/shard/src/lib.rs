@@ -31,6 +31,7 @@ use executor::agenda::awaited_claims::AwaitedClaims;
 use executor::agenda::costs::Costs;
 use executor::agenda::setbacks::Setbacks;
 use executor::family::busy::BusiestFamily;
+use executor::links::Links;
 use executor::shedding::Shedder;
 use kinds::{Kinds, Program};
 use parking_lot::Mutex;
@@ -56,6 +57,7 @@ pub struct Shard {
     pub attempts: Attempts,
     pub setbacks: Setbacks,
     pub shedder: Shedder,
+    pub links: Links,
     pub busiest_family: BusiestFamily,
     awaited_claims: AwaitedClaims,
     costs: Mutex<Costs>,
@@ -81,6 +83,7 @@ impl Shard {
             attempts: Attempts::default(),
             setbacks: Setbacks::default(),
             shedder: Shedder::default(),
+            links: Links::default(),
             busiest_family: BusiestFamily::default(),
             awaited_claims: AwaitedClaims::default(),
             costs: Mutex::default(),

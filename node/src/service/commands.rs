@@ -7,6 +7,7 @@ use berth_shared::entity_permits::EntityPermit;
 use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
+use berth_shared::protocol::link::Link;
 use berth_shared::protocol::message::{Execute, Precondition, Response, Write};
 use berth_shared::protocol::peer::{self, Reply};
 use berth_shared::protocol::sequence::Sequence;
@@ -35,12 +36,14 @@ use crate::shard::table::Replica;
 /// Limit on a credential's name, which every event keeps. Gateways let in none that is longer.
 const PRINCIPAL_BYTES_MAX: usize = 8 * 1024;
 
-/// The time that a gateway allows a request.
+/// The time that a gateway allows a request, and what it must wait for.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Time {
     pub(super) deadline: BootInstant,
     /// The queueing delay that it accepts, if the request is a command that may be shed.
     pub(super) latency_target: Option<Duration>,
+    /// Set for a command in a chain.
+    pub(super) link: Option<Link>,
 }
 
 /// A command's share of the node's memory, and its place in its family.
@@ -69,7 +72,7 @@ impl Service {
         execute: &Execute<'_>,
         sequence: Option<Sequence<'_>>,
         Rights { client, user }: Rights,
-        Time { deadline, latency_target }: Time,
+        Time { deadline, latency_target, link }: Time,
         reply: Reply,
     ) {
         let entity = Address { shard: execute.shard, kind: execute.kind, id: execute.id };
@@ -120,6 +123,7 @@ impl Service {
             answer = self.shown_to(user, hosted.reader.clone(), key.clone(), answer);
         }
 
+        let link = link.map(|link| hosted.shard.links.enter(execute.request_id, link));
         let command = Command {
             internal: None,
             key,
@@ -138,7 +142,7 @@ impl Service {
             attempt: execute.attempt,
             wants_state: execute.wants_state,
             deadline,
-            answer: answer.reported(report).admitted(hosted.shard.shedder.admit(arrival)),
+            answer: answer.reported(report).admitted(hosted.shard.shedder.admit(arrival)).linked(link),
         };
         self.pass_on(submission, command, execute, hosted);
     }

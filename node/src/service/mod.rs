@@ -192,9 +192,9 @@ impl Handler for Service {
             return self.handle_node(incoming);
         }
 
-        // A request may be wrapped in others, which name its caller, its latency target, or the form of its events.
+        // A request may be wrapped in others, which name its caller, its latency target, its chain, or the form of its events.
         let Incoming { payload, deadline, reply, peer: gateway, .. } = incoming;
-        let mut time = Time { deadline, latency_target: None };
+        let mut time = Time { deadline, latency_target: None, link: None };
         let (request, caller) = match peer::decode::<Request<'_>>(&payload) {
             Ok(Request::As { caller, request }) => (peer::decode::<Request<'_>>(request), Some(caller)),
             Ok(Request::Sheddable { latency_target_millis, caller, request }) => {
@@ -209,6 +209,10 @@ impl Handler for Service {
         };
         let (request, upcasts) = match request {
             Ok(Request::Upcast { request }) => (peer::decode::<Request<'_>>(request), true),
+            Ok(Request::Linked { link, request }) => {
+                time.link = Some(link);
+                (peer::decode::<Request<'_>>(request), false)
+            }
             request => (request, false),
         };
         let Ok(request) = request.inspect_err(|error| tracing::warn!(%error, "cannot decode a gateway's request"))

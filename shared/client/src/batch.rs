@@ -1,4 +1,5 @@
-//! Reads many entities in batches. Each item of a batch ends as a request of its own could, and is retried by the same rules.
+//! Reads many entities in batches, and sends the batches of imports. Each item ends as a request of its own could. A read is retried by
+//! the same rules.
 
 use std::collections::BTreeMap;
 use std::future::{Future, IntoFuture};
@@ -11,13 +12,14 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::answer::{self, State};
+use crate::answer::{self, Outcome, State};
 use crate::call::{self, Answer, Call};
 use crate::client::Client;
+use crate::command::Execute;
 use crate::error::Error;
 use crate::problem::Code;
 use crate::read::Consistency;
-use crate::retry::{Failure, Next};
+use crate::retry::{Failure, Next, Retry};
 use crate::time;
 
 /// The most requests that a gateway takes in one batch.
@@ -99,6 +101,28 @@ impl<T: From<State> + 'static> IntoFuture for GetMany<T> {
 }
 
 impl Client {
+    /// Makes one attempt at an ordered batch of up to 100 commands, and returns the result of each. It is meant for
+    /// `berth-connect`, which retries by rules of its own.
+    #[doc(hidden)]
+    pub async fn attempt_in_order(&self, commands: Vec<Execute>) -> Result<Vec<Result<Outcome, Error>>, Error> {
+        let calls: Vec<Call> = commands.into_iter().map(Execute::into_call).collect::<Result<_, _>>()?;
+        let answer = self.call(&Call::of_commands(&calls)).await?;
+        let unknown = |error: Error| Error::UnknownOutcome { idempotency_key: String::new(), last: error.to_string() };
+
+        let result_of = |(item, call): (Item, &Call)| {
+            let key = call.idempotency_key.as_deref().unwrap_or_default();
+            match item.finish().map_err(unknown)? {
+                Ok(answer) => answer::outcome(&answer, key).map_err(unknown),
+                Err(failure) => {
+                    let mut retry = Retry::new(1, 1);
+                    retry.judge(&failure, Duration::ZERO, 0);
+                    Err(retry.give_up(failure, Some(key)))
+                }
+            }
+        };
+        Ok(items(&answer, calls.len()).map_err(unknown)?.into_iter().zip(&calls).map(result_of).collect())
+    }
+
     /// Sends a batch, and then again those of its reads that have no result yet.
     async fn read_batch(
         &self,
@@ -163,7 +187,7 @@ fn items(answer: &Answer, count: usize) -> Result<Vec<Item>, Error> {
     let Responses { responses } = answer::json(answer)?;
     // If all were omitted, asking again would never end.
     if responses.len() != count || responses.iter().all(|item| item.omitted) {
-        return Err(Error::Unexpected(format!("it does not answer the {count} reads of the batch")));
+        return Err(Error::Unexpected(format!("it does not answer the {count} requests of the batch")));
     }
     Ok(responses)
 }

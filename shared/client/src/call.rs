@@ -1,5 +1,6 @@
 //! Sends a call: its request, and retries until there is an answer.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -63,6 +64,8 @@ pub(crate) struct Call {
     pub(crate) wants_state: bool,
     /// True for a call that renews a lease, and so cannot wait behind others.
     pub(crate) is_urgent: bool,
+    /// False if only the caller can tell what may be sent again.
+    may_retry: bool,
     /// Hears how each attempt has ended.
     pub(crate) observer: Option<Observer>,
     /// Why the call must not be sent.
@@ -100,6 +103,7 @@ impl Call {
             wait: Duration::ZERO,
             wants_state: true,
             is_urgent: false,
+            may_retry: true,
             observer: None,
             mistake: None,
         }
@@ -129,6 +133,32 @@ impl Call {
             batch.mistake = batch.mistake.or_else(|| read.mistake.clone());
         }
         batch
+    }
+
+    /// An ordered batch of these commands, which gets a single attempt.
+    pub(crate) fn of_commands(commands: &[Self]) -> Self {
+        let items: Vec<String> = commands.iter().map(Self::as_item).collect();
+        Self {
+            body: format!(r#"{{"ordered":true,"requests":[{}]}}"#, items.join(",")).into(),
+            // Its outcome can be unknown, although it has no key of its own.
+            is_sequenced: true,
+            wants_state: commands.iter().any(|command| command.wants_state),
+            may_retry: false,
+            mistake: commands.iter().find_map(|command| command.mistake.clone()),
+            ..Self::new(Method::POST, &["batch", "commands"])
+        }
+    }
+
+    /// The JSON of a command within a batch. Its body keeps its spelling.
+    fn as_item(&self) -> String {
+        let headers = self.headers.iter().filter_map(|(name, value)| Some((name.as_str(), value.to_str().ok()?)));
+        let key = self.idempotency_key.as_deref().map(|key| ("idempotency-key", key));
+        let headers = json!(headers.chain(key).collect::<BTreeMap<_, _>>());
+
+        let path =
+            json!(if self.query.is_empty() { self.path.clone() } else { format!("{}?{}", self.path, self.query) });
+        let body = if self.body.is_empty() { "null".into() } else { String::from_utf8_lossy(&self.body) };
+        format!(r#"{{"method":"{}","path":{path},"headers":{headers},"body":{body}}}"#, self.method)
     }
 
     /// The part of the path that names an entity: `/v1/entities/KIND/ID`.
@@ -256,7 +286,7 @@ impl Client {
     pub(crate) async fn call(&self, call: &Call) -> Result<Answer, Error> {
         let shared = &*self.shared;
         let mut deadline = time::now() + call.deadline.unwrap_or(shared.deadline) + call.wait;
-        let mut retry = self.retry(call.deadline);
+        let mut retry = if call.may_retry { self.retry(call.deadline) } else { Retry::new(1, 1) };
         let key = call.idempotency_key.as_deref().or(call.is_sequenced.then_some(""));
         let queue = self.queue_of(call);
         loop {

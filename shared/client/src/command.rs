@@ -50,6 +50,10 @@ impl Execute {
         Self { client, call, result: PhantomData }
     }
 
+    pub(crate) fn into_call(self) -> Result<Call, Error> {
+        self.call
+    }
+
     /// The same command with another type of result.
     #[cfg(feature = "kinds")]
     pub(crate) fn typed<T>(self) -> Execute<T> {

@@ -261,6 +261,12 @@ pub enum Request<'a> {
     },
     /// Answered with [`Response::Issuer`].
     Issuer(super::issuers::Claim),
+    /// An encoded command that keeps its place in a chain. It comes inside the request that names its caller.
+    Linked {
+        link: super::link::Link,
+        #[serde(serialize_with = "serde_bytes::serialize")]
+        request: &'a [u8],
+    },
 }
 
 impl Request<'_> {

@@ -7,6 +7,7 @@ pub mod feed;
 pub mod feed_cursor;
 pub mod idempotency_key;
 pub mod issuers;
+pub mod link;
 pub mod message;
 pub mod peer;
 pub mod presence;

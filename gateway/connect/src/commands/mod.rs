@@ -1,11 +1,12 @@
 //! Sends records of the form `{kind, id, command, body}` to Berth as commands, each with one effect.
 //!
-//! A family gets one command at a time, and many families are served in parallel. That order is what makes sequence numbers safe:
-//! Berth tells only the outcome of a sender's highest number, so a rejection must be recorded before the next number is sent.
+//! A family's commands run in order, and many families are served in parallel. That order is what makes sequence numbers safe:
+//! Berth tells only the outcome of a sender's highest number, so a rejection must be recorded before the next number runs.
 //!
-//! `command` parses a record, `order` sends one command until its outcome is known, `sink` is the sink of flows, and [`send`]
-//! serves callers that record failures themselves. Those may let siblings run concurrently (`schedule`).
+//! `command` parses a record, `order` sends one command until its outcome is known, and `chain` sends several at once. `sink` is the sink
+//! of flows, and [`send`] serves callers that record failures themselves. Those may let siblings run concurrently (`schedule`).
 
+mod chain;
 mod command;
 mod order;
 mod schedule;
@@ -22,7 +23,9 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::Semaphore;
 
+use chain::Chain;
 pub(crate) use command::Command;
+use order::Pause;
 pub(crate) use order::{Once, Order, Outcome};
 use schedule::Schedule;
 pub(crate) use schedule::Scope;
@@ -30,7 +33,7 @@ pub(crate) use sink::sink;
 
 /// Limit on unanswered commands, per sink and per call of [`send`].
 const IN_FLIGHT_MAX: usize = 256;
-/// The same per family. A gateway runs no more at once, and the family's other users need room below its limit.
+/// Limit on the chains of one family. A gateway runs no more at once, and the family's other users need room below its limit.
 const FAMILY_IN_FLIGHT_MAX: usize = 64;
 /// The pause of [`send`] after the client has given up. The client has its own pauses before that.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -69,11 +72,14 @@ pub(crate) async fn send(client: &Client, orders: &[Order], scope: Scope) -> Vec
     };
     let turns: HashMap<_, _> =
         orders.iter().map(|order| (order.command.family(), Semaphore::new(FAMILY_IN_FLIGHT_MAX))).collect();
-    let (pause, turns) = (&pause, &turns);
-    let send_one = |place: usize| async move {
-        let _turn = turns[&orders[place].command.family()].acquire().await;
-        (place, Sent::from(orders[place].send(client, None, pause).await))
+    let in_flight = Semaphore::new(IN_FLIGHT_MAX);
+    let (pause, turns, in_flight) = (&pause, &turns, &in_flight);
+    let send_places = |places: Vec<usize>| async move {
+        let _turn = turns[&orders[places[0]].command.family()].acquire().await;
+        let sent = send_chain(Chain::new(client, in_flight), orders, &places, pause).await;
+        (places, sent)
     };
+
     let mut sent = vec![Sent::NotSent; orders.len()];
     let mut schedule = Schedule::new(&scope.predecessors(orders));
     let mut running = FuturesUnordered::new();
@@ -81,14 +87,30 @@ pub(crate) async fn send(client: &Client, orders: &[Order], scope: Scope) -> Vec
         while running.len() < IN_FLIGHT_MAX
             && let Some(place) = schedule.take()
         {
-            running.push(send_one(place));
+            running.push(send_places(schedule.chain_from(place)));
         }
-        let Some((place, result)) = running.next().await else { return sent };
-        if matches!(result, Sent::Applied | Sent::Repeated | Sent::Passed) {
-            schedule.succeeded(place);
+
+        let Some((places, results)) = running.next().await else { return sent };
+        places.iter().zip(results).for_each(|(place, result)| sent[*place] = result);
+        if let Some(last) = places.last().filter(|last| sent[**last].is_success()) {
+            schedule.succeeded(*last);
         }
-        sent[place] = result;
     }
+}
+
+/// Sends the orders at these `places` until one fails. Those behind it get no result, unless they may have been applied.
+async fn send_chain(mut chain: Chain<'_>, orders: &[Order], places: &[usize], pause: &Pause<'_>) -> Vec<Sent> {
+    let orders: Vec<_> = places.iter().map(|place| (&orders[*place], None)).collect();
+    let mut sent = Vec::with_capacity(orders.len());
+    while sent.len() < orders.len() && sent.last().is_none_or(Sent::is_success) {
+        let outcomes = chain.send(&orders[sent.len()..], pause).await;
+        sent.extend(outcomes.into_iter().map(Sent::from));
+    }
+
+    if let Some(stopped @ Sent::Stopped { .. }) = sent.last().cloned() {
+        sent.extend(std::iter::repeat_n(stopped, chain.doubted()));
+    }
+    sent
 }
 
 /// The places of each family's orders. The longest queues come first, because they decide when the last order is done.
@@ -103,6 +125,12 @@ fn queues(orders: &[Order]) -> Vec<Vec<usize>> {
     }
     queues.sort_by_key(|queue| std::cmp::Reverse(queue.len()));
     queues
+}
+
+impl Sent {
+    fn is_success(&self) -> bool {
+        matches!(self, Self::Applied | Self::Repeated | Self::Passed)
+    }
 }
 
 impl From<Outcome> for Sent {

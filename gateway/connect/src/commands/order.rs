@@ -71,14 +71,8 @@ impl Order {
     pub(super) async fn send(&self, client: &Client, trace: Option<TraceContext<'_>>, pause: &Pause<'_>) -> Outcome {
         let (mut pauses, mut may_have_applied) = (0_u32, false);
         loop {
-            let mut request = self.request(client);
-            if let Some(trace) = trace {
-                request = request.traceparent(trace.parent.text().as_str()).tracestate(trace.state);
-            }
-            let error = match request.await {
-                Ok(outcome) if outcome.replayed => return Outcome::Repeated,
-                Ok(_) => return Outcome::Applied,
-                Err(error) if !error.is_outage() => return self.judge(&error, may_have_applied),
+            let error = match self.outcome_of(self.request(client, trace).await, may_have_applied) {
+                Ok(outcome) => return outcome,
                 Err(error) => error,
             };
             may_have_applied |= matches!(error, Error::UnknownOutcome { .. });
@@ -88,11 +82,29 @@ impl Order {
         }
     }
 
-    fn request(&self, client: &Client) -> Execute {
+    /// The error is an outage, after which the command must be sent again.
+    pub(super) fn outcome_of(
+        &self,
+        result: Result<berth_client::Outcome, Error>,
+        may_have_applied: bool,
+    ) -> Result<Outcome, Error> {
+        match result {
+            Ok(outcome) if outcome.replayed => Ok(Outcome::Repeated),
+            Ok(_) => Ok(Outcome::Applied),
+            Err(error) if !error.is_outage() => Ok(self.judge(&error, may_have_applied)),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(super) fn request(&self, client: &Client, trace: Option<TraceContext<'_>>) -> Execute {
         let [kind, id, name, _] = self.command.parts();
         // Nothing is read, so a session of its own saves the gateway from merging tokens.
         let entity = client.session().entity(kind, id);
-        let request = entity.execute(name, self.command.body()).without_state().deadline(DEADLINE);
+        let mut request = entity.execute(name, self.command.body()).without_state().deadline(DEADLINE);
+        if let Some(trace) = trace {
+            request = request.traceparent(trace.parent.text().as_str()).tracestate(trace.state);
+        }
+
         match &self.once {
             Once::Sequence { sender, offset, output } => request.sequence(sender, *offset, *output),
             Once::Key(key) => request.idempotency_key(key),
@@ -131,6 +143,11 @@ impl Order {
 }
 
 impl Outcome {
+    /// True if an ordered batch goes on after it.
+    pub(super) fn passes(&self) -> bool {
+        matches!(self, Self::Applied | Self::Repeated | Self::Passed)
+    }
+
     /// Blames the record for an unknown kind or command, unless the flow's `programs` spell that name. It is then a mistake in the
     /// flow or a missing update of the nodes, and would turn the whole source into dead letters.
     pub(crate) fn blaming_record(self, programs: &str) -> Self {

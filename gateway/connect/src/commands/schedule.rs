@@ -72,6 +72,16 @@ impl Schedule {
         self.ready.pop().map(|(_, Reverse(place))| place)
     }
 
+    /// A command that was taken, followed by those that can be sent in one chain with it: each is the only one that waits for the one
+    /// before, and waits for no other. Only the success of the last needs to be noted.
+    pub(super) fn chain_from(&self, first: usize) -> Vec<usize> {
+        let next = |place: &usize| match self.successors[*place][..] {
+            [next] if self.awaited[next] == 1 => Some(next),
+            _ => None,
+        };
+        std::iter::successors(Some(first), next).collect()
+    }
+
     pub(super) fn succeeded(&mut self, place: usize) {
         for later in std::mem::take(&mut self.successors[place]) {
             self.awaited[later] -= 1;

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use berth_client::Client;
-use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
 
+use super::chain::Chain;
 use super::order::Outcome;
 use super::{Command, IN_FLIGHT_MAX, Once, Order, queues};
 use crate::driver::{Batch, Context, Delivery, Error, Invalid, Opened, Receipts, Record, Reply, Sink, Writer};
@@ -98,30 +99,43 @@ impl Commands {
         orders: &[Order],
         delivery: &dyn Delivery,
     ) -> Result<(), Error> {
-        for place in queue {
-            let permit = self.in_flight.acquire().await;
-            let outcome = orders[place].deliver(&self.client, records[place], delivery).await;
-            drop(permit);
-            match outcome.blaming_record(&self.programs) {
-                // The source has written the letter again, which has reset its count of replays. The letter must stay until that
-                // count reaches the latest replay, whose outcome Berth still knows.
-                Outcome::Passed if records[place].is_replay() => {
-                    delivery.reject(records[place], "this letter was replayed before; replay it again").await?;
-                }
-                // If a step has given another result in a repetition, the first version of the command has counted.
-                Outcome::Applied | Outcome::Repeated | Outcome::Passed | Outcome::Changed | Outcome::Unused => {}
-                // After a kill at this point, the repetition fails in the same way, because no later number was sent.
-                Outcome::Failed(cause) => delivery.reject(records[place], &cause).await?,
-                Outcome::Stopped { cause, is_about_credential: true, .. } => return Err(Error::Outage(cause)),
-                Outcome::Stopped { cause, .. } => {
-                    let position = &records[place].position;
-                    return Err(Error::Fatal(format!(
-                        "{position}: {cause}. Correct the flow or the kind, or drop this record in a jq step"
-                    )));
+        let pause = |attempt, cause: String| async move { delivery.pause(attempt, &cause).await }.boxed();
+        let mut chain = Chain::new(&self.client, &self.in_flight);
+
+        // A replay goes alone, because its sender may have been passed by a later replay, and not by a lost batch.
+        for places in queue.chunk_by(|one, next| !records[*one].is_replay() && !records[*next].is_replay()) {
+            let traced: Vec<_> = places.iter().map(|place| (&orders[*place], records[*place].trace())).collect();
+            let mut done = 0;
+            while done < places.len() {
+                for outcome in chain.send(&traced[done..], &pause).await {
+                    self.conclude(outcome, records[places[done]], delivery).await?;
+                    done += 1;
                 }
             }
         }
         Ok(())
+    }
+
+    /// Makes a dead letter of a record that has failed, or ends the write.
+    async fn conclude(&self, outcome: Outcome, record: &Record, delivery: &dyn Delivery) -> Result<(), Error> {
+        match outcome.blaming_record(&self.programs) {
+            // The source has written the letter again, which has reset its count of replays. The letter must stay until that
+            // count reaches the latest replay, whose outcome Berth still knows.
+            Outcome::Passed if record.is_replay() => {
+                delivery.reject(record, "this letter was replayed before; replay it again").await
+            }
+            // If a step has given another result in a repetition, the first version of the command has counted.
+            Outcome::Applied | Outcome::Repeated | Outcome::Passed | Outcome::Changed | Outcome::Unused => Ok(()),
+            // After a kill at this point, the repetition fails in the same way, because no later number has run.
+            Outcome::Failed(cause) => delivery.reject(record, &cause).await,
+            Outcome::Stopped { cause, is_about_credential: true, .. } => Err(Error::Outage(cause)),
+            Outcome::Stopped { cause, .. } => {
+                let position = &record.position;
+                Err(Error::Fatal(format!(
+                    "{position}: {cause}. Correct the flow or the kind, or drop this record in a jq step"
+                )))
+            }
+        }
     }
 
     /// Stored numbers and keys depend on this, so it must never change.

@@ -6,7 +6,7 @@ use axum::Router;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::Barrier;
 
@@ -14,35 +14,25 @@ use super::sink::Settings;
 use super::*;
 use crate::driver::{Batch, Context, Delivery, Error, REPLAY_SENDER, Record, Reply, Sequence};
 
-/// Requests and dead letters, in their order.
+/// Commands and dead letters, in their order, and the lengths of the batches.
 #[derive(Clone, Default)]
-struct Log(Arc<Mutex<Vec<String>>>);
+struct Log(Arc<Mutex<Vec<String>>>, Arc<Mutex<Vec<usize>>>);
 
 /// Gets the line of a request in the log and the number of equal ones before, and returns a status and a problem code, which
 /// a reason may follow.
 type Rule = fn(&str, usize) -> (u16, &'static str);
 
-/// The server answers only when `together` requests have arrived.
+/// The server answers only when `together` requests have arrived. A rule that gives the status 0 loses the answer of a whole batch.
 async fn serve(together: usize, rule: Rule) -> (Client, Log) {
     let (log, barrier) = (Log::default(), Arc::new(Barrier::new(together)));
     let requests = log.clone();
-    let answer = move |uri: Uri, headers: HeaderMap| async move {
-        let once = headers.get("berth-sequence").or(headers.get("idempotency-key")).unwrap().to_str().unwrap();
-        let line = format!("{} {once}", uri.path().strip_prefix("/v1/entities/counter/").unwrap());
-        let (status, code) = rule(&line, requests.lines("").iter().filter(|earlier| **earlier == line).count());
-        requests.0.lock().push(line);
-        for name in ["traceparent", "tracestate"] {
-            requests.0.lock().extend(headers.get(name).map(|value| format!("trace {}", value.to_str().unwrap())));
-        }
+    let answer = move |uri: Uri, headers: HeaderMap, body: String| async move {
+        let (status, body) = match uri.path() {
+            "/v1/batch/commands" => requests.run_batch(rule, &body),
+            path => requests.run(rule, path, |name| Some(headers.get(name)?.to_str().unwrap().to_owned())),
+        };
         barrier.wait().await;
-        let (code, reason) = code.split_once(' ').map_or((code, None), |(code, reason)| (code, Some(reason)));
-        let rows: Vec<serde_json::Value> =
-            serde_json::from_str(include_str!("../../../../shared/conformance/problems.json")).unwrap();
-        let row = rows.into_iter().find(|row| row["status"] == status && row["code"] == code).unwrap_or_default();
-        let body =
-            json!({ "version": 1, "code": code, "reason": reason, "retry": row["retry"], "outcome": row["outcome"] });
-        let body = body.to_string();
-        (StatusCode::from_u16(status).unwrap(), [("content-type", "application/problem+json")], body)
+        (StatusCode::from_u16(status).unwrap(), [("content-type", "application/problem+json")], body.to_string())
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let client = Client::builder(format!("http://{}", listener.local_addr().unwrap())).attempts_max(1).build().unwrap();
@@ -50,7 +40,55 @@ async fn serve(together: usize, rule: Rule) -> (Client, Log) {
     (client, log)
 }
 
+fn response(status: u16, code: &str) -> (u16, Value) {
+    let (code, reason) = code.split_once(' ').map_or((code, None), |(code, reason)| (code, Some(reason)));
+    let rows: Vec<Value> = serde_json::from_str(include_str!("../../../../shared/conformance/problems.json")).unwrap();
+    let row = rows.into_iter().find(|row| row["status"] == status && row["code"] == code).unwrap_or_default();
+    (status, json!({ "version": 1, "code": code, "reason": reason, "retry": row["retry"], "outcome": row["outcome"] }))
+}
+
 impl Log {
+    fn run(&self, rule: Rule, path: &str, header: impl Fn(&str) -> Option<String>) -> (u16, Value) {
+        let once = header("berth-sequence").or_else(|| header("idempotency-key")).unwrap();
+        let line = format!("{} {once}", path.strip_prefix("/v1/entities/counter/").unwrap());
+        let (status, code) = rule(&line, self.lines("").iter().filter(|earlier| **earlier == line).count());
+
+        self.0.lock().push(line);
+        for name in ["traceparent", "tracestate"] {
+            self.0.lock().extend(header(name).map(|value| format!("trace {value}")));
+        }
+        response(status, code)
+    }
+
+    /// The rule is first asked with the line `batch`.
+    fn run_batch(&self, rule: Rule, body: &str) -> (u16, Value) {
+        let batch: Value = serde_json::from_str(body).unwrap();
+        let items = batch["requests"].as_array().unwrap();
+        assert_eq!(batch["ordered"], true);
+        self.1.lock().push(items.len());
+        if rule("batch", 0) == (400, "no-batches") {
+            return response(400, "invalid-request");
+        }
+
+        let mut responses = Vec::new();
+        let mut has_failed = false;
+        for item in items {
+            let header = |name: &str| Some(item["headers"][name].as_str()?.to_owned());
+            let (status, body) = match has_failed {
+                true => response(424, "failed-dependency"),
+                false => self.run(rule, item["path"].as_str().unwrap(), header),
+            };
+            if status == 0 {
+                return response(502, "");
+            }
+            has_failed = !matches!(status, 200 | 409);
+            responses.push(
+                json!({ "status": status, "headers": { "content-type": "application/problem+json" }, "body": body }),
+            );
+        }
+        (200, json!({ "responses": responses }))
+    }
+
     fn lines(&self, prefix: &str) -> Vec<String> {
         self.0.lock().iter().filter(|line| line.starts_with(prefix)).cloned().collect()
     }
@@ -269,4 +307,52 @@ async fn send_ends_an_entity_at_its_first_failure() {
         ),
         "{sent:?}"
     );
+}
+
+/// Commands for one entity, whose keys are their numbers from 1.
+fn chain(length: usize) -> Vec<Order> {
+    let command = Command::parse(r#"{"kind":"counter","id":"a","command":"add"}"#).unwrap();
+    (1..=length).map(|number| Order { command: command.clone(), once: Once::Key(number.to_string()) }).collect()
+}
+
+#[tokio::test]
+async fn batches_grow_until_a_failure() {
+    let (client, log) = serve(1, |line, _| if line == "a/add 250" { (422, "rejected") } else { (200, "") }).await;
+    let sent = send(&client, &chain(300), Scope::Family).await;
+    assert!(sent[..249].iter().all(|sent| *sent == Sent::Applied) && matches!(sent[249], Sent::Failed(_)));
+    assert!(sent[250..].iter().all(|sent| *sent == Sent::NotSent));
+    assert_eq!(*log.1.lock(), [8, 64, 100, 100]);
+    assert_eq!(log.lines(""), (1..=250).map(|number| format!("a/add {number}")).collect::<Vec<_>>());
+}
+
+#[tokio::test]
+async fn an_older_gateway_gets_single_commands() {
+    let (client, log) = serve(1, |line, _| if line == "batch" { (400, "no-batches") } else { (200, "") }).await;
+    assert_eq!(send(&client, &chain(20), Scope::Family).await, vec![Sent::Applied; 20]);
+    assert_eq!((log.1.lock().len(), log.lines("").len()), (1, 20));
+}
+
+#[tokio::test]
+async fn numbers_passed_by_a_lost_batch_count_as_repeated() {
+    let (client, _) = serve(1, |line, before| match (line, before) {
+        ("a/add 4", 0) => (0, ""),
+        (_, 0) => (200, ""),
+        _ => (409, "repeated"),
+    })
+    .await;
+    let sent = send(&client, &chain(5), Scope::Family).await;
+    assert_eq!(sent, [Sent::Applied, Sent::Repeated, Sent::Repeated, Sent::Repeated, Sent::Applied]);
+}
+
+#[tokio::test]
+async fn a_stop_leaves_a_lost_batch_in_doubt() {
+    let (client, _) = serve(1, |line, before| match (line, before) {
+        ("a/add 4", 0) => (0, ""),
+        (_, 0) => (200, ""),
+        _ => (403, "forbidden"),
+    })
+    .await;
+    let sent = send(&client, &chain(10), Scope::Family).await;
+    assert!(sent[1..9].iter().all(|sent| matches!(sent, Sent::Stopped { may_have_applied: true, .. })), "{sent:?}");
+    assert_eq!(sent[9], Sent::NotSent);
 }

@@ -17,7 +17,7 @@ use crate::files::Place;
 /// Limits on a window. The first has one line and each next one four times as many, so that a wrong program stops early.
 const WINDOW_COMMANDS: usize = 8192;
 const WINDOW_BYTES: usize = 16 << 20;
-/// A window that takes longer ends the run. A family's commands are sent one by one, so the longest queue adds to the time.
+/// A window that takes longer ends the run. A family's commands run one by one, so the longest queue adds to the time.
 const DEADLINE: Duration = Duration::from_secs(120);
 const DEADLINE_PER_QUEUED: Duration = Duration::from_secs(1);
 /// The ledger lists every failure, so `--keep-going` stops after this many.

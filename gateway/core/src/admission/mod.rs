@@ -194,6 +194,11 @@ impl Admission {
         self.batch_items.acquire().await.ok()
     }
 
+    /// Takes room for a further item, if there is any now.
+    pub(crate) fn try_reserve_item(&self) -> Option<SemaphorePermit<'_>> {
+        self.batch_items.try_acquire().ok()
+    }
+
     /// Waits for room for the pages of a request to all shards.
     pub(crate) async fn reserve_pages(&self) -> Option<SemaphorePermit<'_>> {
         self.pages.acquire().await.ok()

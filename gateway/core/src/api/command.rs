@@ -95,7 +95,10 @@ impl<N: Nodes> Api<N> {
         traceparent: &str,
     ) -> Result<Response<Body>, Problem> {
         let Addressed { key, action, is_forced, ref until, creation } = addressed;
-        let (operations, began) = (&self.operations, self.operations.seams.clock.now());
+        let operations = &self.operations;
+        let ticket = parts.extensions.get::<Ticket>();
+        let place = ticket.and_then(Ticket::place);
+        let mut began = operations.seams.clock.now();
 
         // Everything that the head of the request decides comes first, so that a malformed request takes no permit.
         let sequence = operations::sequence::of(&parts.headers)?;
@@ -108,7 +111,7 @@ impl<N: Nodes> Api<N> {
         }
         let preferences = Preferences::of_request(parts);
         // The deadline counts from the request's headers, and not from the end of its body.
-        let left = || preferences.deadline().saturating_sub(operations.seams.clock.now().since(began));
+        let left = |began| preferences.deadline().saturating_sub(operations.seams.clock.now().since(began));
         let precondition = condition::precondition(&parts.headers)?;
         let session = header::session(&parts.headers)?;
         let clients_key = header::idempotency_key(&parts.headers)?;
@@ -116,19 +119,28 @@ impl<N: Nodes> Api<N> {
             header::check_content(&parts.headers)?;
         }
 
-        let ticket = parts.extensions.get::<Ticket>();
         // Before the body is read, so that bodies in memory are bounded too.
         let permit = ticket.and_then(Ticket::take_permit).map_or_else(|| operations.entrance.admit(), Ok)?;
         let body = operations.receive(body, BODY_BYTES_MAX, preferences.deadline()).await?;
         let body = operations::arguments(action, body)?;
 
+        // A command of a chain goes on before its turn only if its entity has room, and no wait needs its deadline.
+        let mut entity_permit = None;
+        if let Some(place) = place.filter(|place| !place.has_turn()) {
+            entity_permit = operations.entrance.admission.enter_entity(key, Access::Command).ok();
+            if entity_permit.is_none() || !until.is_empty() {
+                Box::pin(place.turn()).await;
+                began = place.start_of_deadline(began, operations.seams.clock.now());
+            }
+        }
+
         // The wait is boxed here and below, or the future of every command would have room for it.
         let wait = match until.is_empty() {
             true => None,
-            false => Some(Box::new(Box::pin(operations.waits.prepare(key, until, principal, left())).await?)),
+            false => Some(Box::new(Box::pin(operations.waits.prepare(key, until, principal, left(began))).await?)),
         };
 
-        let entity_permit = operations.entrance.admit_entity(key, Access::Command)?;
+        let entity_permit = entity_permit.map_or_else(|| operations.entrance.admit_entity(key, Access::Command), Ok)?;
         let earlier_key = parts.extensions.get::<EarlierKey>().map(|key| key.0.as_str());
         let mut command = Command {
             key,
@@ -140,8 +152,9 @@ impl<N: Nodes> Api<N> {
             idempotency_key: clients_key,
             earlier_key: earlier_key.filter(|_| creation.is_none()),
             sequence,
+            place,
             wants_state: (!preferences.minimal || wait.is_some()) && matches!(action, Action::Run(_)),
-            time: left(),
+            time: left(began),
             traceparent,
         };
 
@@ -151,7 +164,7 @@ impl<N: Nodes> Api<N> {
             Box::pin(targets.note(&operations.forward, &operations.limits, &command))
                 .await
                 .map_err(for_whole_request)?;
-            command.time = left();
+            command.time = left(began);
         }
 
         let result = match creation {

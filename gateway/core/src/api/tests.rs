@@ -191,6 +191,14 @@ impl Nodes for Scripted {
             }
             _ => without_upcast(payload.clone()),
         };
+        // They keep no order, so they take the commands of a chain only in their turns.
+        let payload = match peer::decode(&payload) {
+            Ok(Question::Linked { link, .. }) if link.after.is_some() => {
+                return reply(&Reply::Refused(refused(Code::InProgress)));
+            }
+            Ok(Question::Linked { request, .. }) => payload.slice_ref(request),
+            _ => payload.clone(),
+        };
         let n = {
             let mut asked = self.asked.lock();
             asked.push((address.to_owned(), payload.clone()));

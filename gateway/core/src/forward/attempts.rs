@@ -9,8 +9,10 @@ use std::pin::pin;
 use std::time::Duration;
 
 use berth_shared::backoff::Backoff;
-use berth_shared::ids::ShardId;
+use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::ids::{RequestId, ShardId};
 use berth_shared::problem::Code;
+use berth_shared::protocol::link::Link;
 use berth_shared::protocol::message::Response;
 use berth_shared::protocol::peer;
 use berth_shared::protocol::shard_map::ShardOwner;
@@ -21,6 +23,7 @@ use bytes::Bytes;
 
 use super::acting::would_create;
 use super::admitting::{Admitted, Destination};
+use super::chain::Place;
 use super::scoring::Score;
 use super::target::{Target, Time, at_owner_too, busy, is_at_replica};
 use super::verdict::{Attempt, AttemptHistory, Operation, Verdict};
@@ -58,6 +61,31 @@ pub(super) struct Errand<'a> {
     pub(super) acting: Acting<'a>,
     pub(super) target: Target<'a>,
     pub(super) time: Time<'a>,
+    /// Set for a command in a chain.
+    pub(super) linked: Option<Linked<'a>>,
+}
+
+/// The part of an errand that ties a command to its chain.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Linked<'a> {
+    pub(super) place: &'a Place,
+    pub(super) request: RequestId,
+    pub(super) link: Link,
+}
+
+impl Unsettled {
+    /// The state after one further attempt with an unknown result. It went to the cluster that `replacements` identifies.
+    pub(super) fn after(earlier: Option<Self>, replacements: u64) -> Self {
+        let earlier = earlier.unwrap_or(Self { attempts: 0, replacements });
+        Self { attempts: earlier.attempts + 1, ..earlier }
+    }
+}
+
+impl Errand<'_> {
+    /// True for a command that is sent before its turn. It gets a single attempt, because the one that it follows may be over then.
+    fn is_early(&self) -> bool {
+        self.linked.is_some_and(|linked| linked.link.after.is_some())
+    }
 }
 
 impl<N: Nodes> Forward<N> {
@@ -71,7 +99,7 @@ impl<N: Nodes> Forward<N> {
         encode: impl FnMut(ShardId, u32) -> Option<Bytes>,
         fits: impl Fn(&Response<'_>) -> bool,
     ) -> impl Future<Output = Result<Reply, Code>> {
-        self.attempt_after(Errand { operation, acting, target, time }, None, encode, fits)
+        self.attempt_after(Errand { operation, acting, target, time, linked: None }, None, encode, fits)
     }
 
     /// Like [`Self::attempt`], but continues the `earlier` attempts.
@@ -99,7 +127,8 @@ impl<N: Nodes> Forward<N> {
             }
 
             attempts += 1;
-            let score = if attempts == 1 { Score::begin(self, operation, target, time) } else { None };
+            let score =
+                if attempts == 1 && !errand.is_early() { Score::begin(self, operation, target, time) } else { None };
             let Call { shard, asked, span, result } =
                 self.call(&errand, history, attempts, replacements, &mut admitted, &mut encode).await;
 
@@ -147,6 +176,7 @@ impl<N: Nodes> Forward<N> {
                     return Ok(Reply { shard, frame, unsettled });
                 }
                 (Verdict::GiveUp(code), _) => return Err(code),
+                _ if errand.is_early() => return Err(history.expired()),
                 (Verdict::RetryAtOnce, _) => {}
                 // Without a response there is nothing to deliver.
                 (Verdict::RetryAfterPause | Verdict::Deliver, _) => {
@@ -173,7 +203,7 @@ impl<N: Nodes> Forward<N> {
         admitted: &mut Option<Admitted>,
         encode: &mut impl FnMut(ShardId, u32) -> Option<Bytes>,
     ) -> Call {
-        let Errand { operation, acting, mut target, ref time } = *errand;
+        let Errand { operation, acting, mut target, ref time, .. } = *errand;
         let (shard, asked) = match target {
             Target::Owner(key) | Target::Replica { key, .. } => match self.nodes.table().place(key) {
                 Some((shard, owner)) => (shard, owner.map(|owner| owner.address.clone())),
@@ -213,7 +243,8 @@ impl<N: Nodes> Forward<N> {
         };
 
         // Another cluster may have taken the address while the request waited.
-        let payload = encode(shard, attempt).and_then(wrap).filter(|_| replacements == self.nodes.replacements());
+        let payload = encode(shard, attempt).filter(|_| replacements == self.nodes.replacements());
+        let payload = payload.and_then(|request| self.link(errand, address, request)).and_then(wrap);
         let Some(payload) = payload else { return unsent(asked, Attempt::NotExecuted) };
 
         let now = self.now();
@@ -227,6 +258,18 @@ impl<N: Nodes> Forward<N> {
         let result = self.send(target, address, payload, until, pin!(moved), time.wait_until.is_some()).await;
         awaited.finish();
         Call { shard, asked, span: [now, until], result }
+    }
+
+    /// Adds a command's link to its request, and tells its chain of the attempt. A node of the previous release knows no links, so it
+    /// gets each command only in its turn.
+    fn link(&self, errand: &Errand<'_>, address: &str, request: Bytes) -> Option<Bytes> {
+        let (Some(linked), Target::Owner(key)) = (errand.linked, errand.target) else { return Some(request) };
+        if self.nodes.version(address).is_none_or(|version| version < ClusterVersion::LINKED_COMMANDS) {
+            return (!errand.is_early()).then_some(request);
+        }
+
+        linked.place.note_sent(linked.request, key);
+        linked.link.wrap(&request)
     }
 
     /// Ends when another node than the one at `address` has become the owner, because the former one may stay silent.

@@ -9,6 +9,7 @@ use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
 use berth_shared::protocol::access::FORCE;
 use berth_shared::protocol::idempotency_key::{pair, read};
+use berth_shared::protocol::link::Link;
 use berth_shared::protocol::message::{
     ATTEMPT_OF_RETURNED_KEY, Execute, KeyOrigin, Precondition, Request, Response, Write,
 };
@@ -17,7 +18,8 @@ use berth_shared::protocol::sequence::Sequence;
 use http::HeaderValue;
 
 use super::acting::Creation;
-use super::attempts::Errand;
+use super::attempts::{Errand, Linked};
+use super::chain::Place;
 use super::target::{Load, Target, Time};
 use super::verdict::Operation;
 use super::{Acting, Forward, Reply, Unsettled, idempotency_key};
@@ -53,6 +55,8 @@ pub(crate) struct Command<'a> {
     /// The key under which release 0.5.0 may have stored this command's outcome, if a program's handler has sent it.
     pub(crate) earlier_key: Option<&'a str>,
     pub(crate) sequence: Option<Sequence<'a>>,
+    /// Set if the command is part of a chain.
+    pub(crate) place: Option<&'a Place>,
     pub(crate) wants_state: bool,
     pub(crate) time: Duration,
     pub(crate) traceparent: &'a str,
@@ -62,6 +66,13 @@ impl<'a> Command<'a> {
     pub(crate) fn acting(&self) -> Acting<'a> {
         let role = if self.action == Action::Erase { Role::Erase } else { Role::Write };
         Acting::writing(self.principal, self.key, role, self.is_forced)
+    }
+
+    fn linked(&self, request: RequestId, after: Option<RequestId>) -> Option<Linked<'a>> {
+        let place = self.place?;
+        // A higher sequence number hides a rejection for good, so the gateway must have seen that first.
+        let rejection_passes = place.rules.rejection_passes && self.sequence.is_none();
+        Some(Linked { place, request, link: Link { after, rejection_passes } })
     }
 }
 
@@ -92,12 +103,41 @@ impl<N: Nodes> Forward<N> {
 
     /// Runs a command under this idempotency key: the client's, a new one, or an empty one if a sequence number takes its place.
     /// Returns [`Response::Executed`] or [`Response::Refused`].
-    pub(crate) async fn execute(
+    pub(crate) fn execute(
         &self,
         command: &Command<'_>,
         idempotency_key: &HeaderValue,
         creation: Creation,
         earlier: Option<Unsettled>,
+    ) -> impl Future<Output = Result<Reply, Code>> {
+        self.send_command(command, idempotency_key, creation, earlier, None)
+    }
+
+    /// Makes one attempt at a command before its turn, linked to the request `after`. If that attempt may have run and has no reply,
+    /// `unsettled` says so afterwards.
+    pub(crate) async fn execute_early(
+        &self,
+        command: &Command<'_>,
+        idempotency_key: &HeaderValue,
+        creation: Creation,
+        unsettled: &mut Option<Unsettled>,
+        after: RequestId,
+    ) -> Result<Reply, Code> {
+        let replacements = self.nodes.replacements();
+        let result = self.send_command(command, idempotency_key, creation, *unsettled, Some(after)).await;
+        if matches!(result, Err(Code::UnknownOutcome)) {
+            *unsettled = Some(Unsettled::after(*unsettled, replacements));
+        }
+        result
+    }
+
+    async fn send_command(
+        &self,
+        command: &Command<'_>,
+        idempotency_key: &HeaderValue,
+        creation: Creation,
+        earlier: Option<Unsettled>,
+        after: Option<RequestId>,
     ) -> Result<Reply, Code> {
         // Visible ASCII: the key was either checked or made here.
         let idempotency_key = read(idempotency_key.to_str().unwrap_or_default());
@@ -126,6 +166,7 @@ impl<N: Nodes> Forward<N> {
             traceparent: command.traceparent,
         };
 
+        let linked = command.linked(execute.request_id, after);
         let capacity = REQUEST_BYTES + command.body.len();
         let encode = |shard, attempt| {
             execute.shard = shard;
@@ -154,7 +195,7 @@ impl<N: Nodes> Forward<N> {
         let fits = |response: &Response<'_>| matches!(response, Response::Executed(_));
 
         let time = Time::until(self.now() + command.time).with(Load::of_command(command.action.name(), command.body));
-        let errand = Errand { operation: Operation::Command, acting, target: Target::Owner(command.key), time };
+        let errand = Errand { operation: Operation::Command, acting, target: Target::Owner(command.key), time, linked };
         self.attempt_after(errand, earlier, encode, fits).await
     }
 }

@@ -5,6 +5,7 @@ mod acting;
 mod admitting;
 mod attempts;
 pub(crate) mod catalog;
+pub(crate) mod chain;
 pub(crate) mod changes;
 mod command;
 pub(crate) mod feed;

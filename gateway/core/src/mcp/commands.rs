@@ -111,6 +111,7 @@ impl Exchange {
             precondition,
             idempotency_key,
             sequence: None,
+            place: None,
             wants_state: true,
             time: deadline.since(operations.seams.clock.now()),
             traceparent: &self.traceparent,

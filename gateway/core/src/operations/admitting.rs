@@ -129,10 +129,17 @@ impl<N: Nodes> Entrance<N> {
         })
     }
 
-    /// Waits for a command's turn in its family. Also returns the time that is left.
+    /// Brings a command to the gate of its family before its chain has got to it. The gate has admitted the chain's first command.
+    pub(super) fn join_family_early(&self, key: &EntityKey) -> Option<Slot> {
+        let arrival = Arrival { tenant: key.hash64(), now: self.seams.clock.now(), is_admitted: true };
+        self.admission.join_family(arrival, self.seams.round_trip.get()).ok()
+    }
+
+    /// Waits for a command's turn in its family, whose gate it may have `joined` already. Also returns the time that is left.
     pub(super) async fn admit_command(
         &self,
         key: &EntityKey,
+        joined: Option<Slot>,
         now: BootInstant,
         time: Duration,
     ) -> Result<(Slot, Duration), Problem> {
@@ -143,7 +150,8 @@ impl<N: Nodes> Entrance<N> {
         };
 
         let arrival = Arrival { tenant: key.hash64(), now, is_admitted: false };
-        let mut slot = self.admission.join_family(arrival, self.seams.round_trip.get()).map_err(refuse)?;
+        let join = || self.admission.join_family(arrival, self.seams.round_trip.get());
+        let mut slot = joined.map_or_else(join, Ok).map_err(refuse)?;
         let time = slot.wait(&self.seams, time).await.map_err(refuse)?;
         Ok((slot, time))
     }

@@ -16,11 +16,13 @@ use http::HeaderValue;
 use super::admitting::Entrance;
 use super::creation::Creation;
 use super::explaining::Running;
+use super::head_start::HeadStart;
 use super::limits::{CallerLimits, NoReply};
 use super::problem::Problem;
 use super::session::Session;
 use super::{body, refused, tags};
-use crate::forward::{Action, Command, Forward};
+use crate::forward::chain::{End, Place};
+use crate::forward::{Action, Command, Forward, Reply};
 use crate::nodes::Nodes;
 use crate::outcomes::IfAbandoned;
 
@@ -128,59 +130,125 @@ impl<N: Nodes> Commands<N> {
             self.limits.charge_key(&command)?;
         }
 
-        // The wait for the family's turn counts towards the deadline, but not towards the latency that its gate learns.
-        let (slot, time) = self.entrance.admit_command(command.key, began, command.time).await?;
-        let sent_at = began + command.time - time;
-        command.time = time;
+        let mut key = self.key_for(&command);
+        let mut head_start = HeadStart::default();
+        let mut now = began;
+        if let Some(place) = command.place.filter(|place| !place.has_turn()) {
+            // Boxed, or the future of every command would have room for a second one.
+            head_start = Box::pin(self.await_turn(&mut command, place, &mut key, began)).await?;
+            now = self.forward.now();
+        }
 
-        // All attempts carry one key, so that the owner recognizes a retry. A sequence number does that by itself.
-        let is_keyless = is_keyless(&command);
-        let is_key_made = command.idempotency_key.is_none() && !is_keyless;
-        let idempotency_key = match &command.idempotency_key {
-            Some(key) => key.clone(),
-            None if is_keyless => HeaderValue::from_static(""),
-            None => self.forward.make_key(),
+        let result = match head_start.reply.take() {
+            Some(reply) => Ok(reply),
+            None => self.forward_in_turn(&mut command, &key, head_start, now).await,
         };
-
-        let problem = match self.limits.forward_within_limits(&self.forward, &mut command, &idempotency_key).await {
+        let problem = match result {
             Err(NoReply::LimitReached(problem)) => return Err(problem),
             Err(NoReply::GivenUp(code)) => self.explain(code, &command),
-            Ok(reply) => {
-                slot.observe(self.forward.outcome(sent_at, Some(0)));
-
-                let nodes = self.forward.nodes();
-                match reply.response() {
-                    Response::Executed(executed) => {
-                        return Ok(Executed {
-                            version: executed.version,
-                            history: tags::history_at(nodes, executed.seen),
-                            reply: reply.part(executed.reply),
-                            state: executed.state.map(|state| reply.part(state)),
-                            replayed: executed.replayed,
-                            session: session.after(nodes.cluster(), reply.shard, executed.seen),
-                            idempotency_key,
-                            is_key_made,
-                        });
-                    }
-                    Response::Refused(refusal) if is_key_made && refusal.code == Code::KeyExpired => {
-                        tracing::error!("a node refused a new idempotency key as too old or too new: clocks disagree");
-                        Problem::new(Code::Unavailable, CLOCKS_DISAGREE)
-                    }
-                    response => {
-                        if matches!(&response, Response::Refused(refusal) if refusal.code == Code::Overloaded) {
-                            self.entrance.note_overload(command.key);
-                        }
-                        refused(nodes, &reply, &response, session, Code::UnknownOutcome).told_to(command.principal)
-                    }
-                }
-            }
+            Ok(reply) => match self.read(&reply, &command, &key, session) {
+                Ok(executed) => return Ok(executed),
+                Err(problem) => problem,
+            },
         };
+        Err(with_key(problem, &command, key))
+    }
 
-        // A client can retry safely only under the same key, so it is told the key that it may lack or must reuse.
-        if is_key_made || (problem.is_unknown_outcome() && !is_keyless) {
-            return Err(problem.with_idempotency_key(idempotency_key));
+    /// All attempts carry one key, so that the owner recognizes a retry. A sequence number does that by itself, but only until the next
+    /// command of a chain has run.
+    fn key_for(&self, command: &Command<'_>) -> HeaderValue {
+        match &command.idempotency_key {
+            Some(key) => key.clone(),
+            None if is_keyless(command) && command.place.is_none() => HeaderValue::from_static(""),
+            None => self.forward.make_key(),
         }
-        Err(problem)
+    }
+
+    /// Gives a command of a chain its head start, and waits for the end of the previous one. Fails if that has not passed.
+    async fn await_turn(
+        &self,
+        command: &mut Command<'_>,
+        place: &Place,
+        key: &mut HeaderValue,
+        began: BootInstant,
+    ) -> Result<HeadStart, Problem> {
+        let time = command.time;
+        let creation = self.limits.first_creation(command);
+        let head_start = HeadStart::take(&self.forward, &self.entrance, command, place, key, creation).await;
+
+        match place.turn().await {
+            End::Passed => {}
+            End::Unknown if head_start.may_have_run() => {
+                return Err(with_key(self.explain(Code::UnknownOutcome, command), command, key.clone()));
+            }
+            End::Unknown | End::Failed => return Err(Problem::held()),
+        }
+
+        let now = self.forward.now();
+        command.time = (place.start_of_deadline(began, now) + time).since(now);
+        if !head_start.may_have_run() {
+            if place.is_late(now) {
+                return Err(Problem::too_late());
+            }
+            // A key of the gateway is short-lived, and the wait may have been long.
+            *key = self.key_for(command);
+        }
+        Ok(head_start)
+    }
+
+    /// Waits for the gate of the command's family, and forwards the command.
+    async fn forward_in_turn(
+        &self,
+        command: &mut Command<'_>,
+        key: &HeaderValue,
+        HeadStart { unsettled, slot, .. }: HeadStart,
+        now: BootInstant,
+    ) -> Result<Reply, NoReply> {
+        // The wait for the family's turn counts towards the deadline, but not towards the latency that its gate learns.
+        let (slot, time) = match self.entrance.admit_command(command.key, slot, now, command.time).await {
+            Ok(admitted) => admitted,
+            Err(_) if unsettled.is_some() => return Err(NoReply::GivenUp(Code::UnknownOutcome)),
+            Err(problem) => return Err(NoReply::LimitReached(problem)),
+        };
+        let sent_at = now + command.time - time;
+        command.time = time;
+
+        let reply = self.limits.forward_within_limits(&self.forward, command, key, unsettled).await?;
+        slot.observe(self.forward.outcome(sent_at, Some(0)));
+        Ok(reply)
+    }
+
+    /// Turns the owner's reply into a result or a problem.
+    fn read(
+        &self,
+        reply: &Reply,
+        command: &Command<'_>,
+        key: &HeaderValue,
+        session: &Session,
+    ) -> Result<Executed, Problem> {
+        let nodes = self.forward.nodes();
+        match reply.response() {
+            Response::Executed(executed) => Ok(Executed {
+                version: executed.version,
+                history: tags::history_at(nodes, executed.seen),
+                reply: reply.part(executed.reply),
+                state: executed.state.map(|state| reply.part(state)),
+                replayed: executed.replayed,
+                session: session.after(nodes.cluster(), reply.shard, executed.seen),
+                idempotency_key: if is_keyless(command) { HeaderValue::from_static("") } else { key.clone() },
+                is_key_made: is_key_made(command),
+            }),
+            Response::Refused(refusal) if command.idempotency_key.is_none() && refusal.code == Code::KeyExpired => {
+                tracing::error!("a node refused a new idempotency key as too old or too new: clocks disagree");
+                Err(Problem::new(Code::Unavailable, CLOCKS_DISAGREE))
+            }
+            response => {
+                if matches!(&response, Response::Refused(refusal) if refusal.code == Code::Overloaded) {
+                    self.entrance.note_overload(command.key);
+                }
+                Err(refused(nodes, reply, &response, session, Code::UnknownOutcome).told_to(command.principal))
+            }
+        }
     }
 
     /// The problem for a command whose attempts have ended with `code`, and without a reply.
@@ -194,6 +262,17 @@ impl<N: Nodes> Commands<N> {
             _ => Problem::given_up(code).or_own_overload(&self.forward.admission),
         }
     }
+}
+
+/// A client can retry safely only under the same key, so it is told the key that it may lack or must reuse.
+fn with_key(problem: Problem, command: &Command<'_>, key: HeaderValue) -> Problem {
+    let is_needed = is_key_made(command) || (problem.is_unknown_outcome() && !is_keyless(command));
+    if is_needed { problem.with_idempotency_key(key) } else { problem }
+}
+
+/// True if the client has only the gateway's key to repeat the command.
+fn is_key_made(command: &Command<'_>) -> bool {
+    command.idempotency_key.is_none() && command.sequence.is_none()
 }
 
 /// True if a sequence number takes the place of the command's idempotency key.

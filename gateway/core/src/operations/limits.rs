@@ -31,7 +31,7 @@ pub(crate) struct CallerLimits {
 
 /// The reason why a command has no reply from its owner.
 pub(super) enum NoReply {
-    /// The caller may create no more entities for now. Nothing was applied.
+    /// The caller may create no more entities for now, or the family has no room. Nothing was applied.
     LimitReached(Problem),
     /// The attempts have ended with this code.
     GivenUp(Code),
@@ -63,19 +63,24 @@ impl CallerLimits {
         forward: &Forward<N>,
         command: &mut Command<'_>,
         key: &HeaderValue,
+        earlier: Option<Unsettled>,
     ) -> Result<Reply, NoReply> {
-        let is_limited = self.callers.limits(command.principal).creations_per_minute > 0;
-        let asks = is_limited && matches!(command.action, Action::Run(_));
+        let creation = self.first_creation(command);
         let deadline = self.clock.now() + command.time;
 
-        let creation = if asks { Creation::AskFirst } else { Creation::Allow };
-        let earlier = match forward.execute(command, key, creation, None).await {
-            Ok(reply) if asks && reply.would_create() => reply.unsettled(),
+        let earlier = match forward.execute(command, key, creation, earlier).await {
+            Ok(reply) if creation == Creation::AskFirst && reply.would_create() => reply.unsettled(),
             result => return result.map_err(NoReply::GivenUp),
         };
 
         // Boxed, or the future of every command would have room for a second one.
         Box::pin(self.forward_creation(forward, command, key, deadline, earlier)).await
+    }
+
+    /// Says what the owner does with a command that would create its entity, before its caller is charged for that.
+    pub(super) fn first_creation(&self, command: &Command<'_>) -> Creation {
+        let is_limited = self.callers.limits(command.principal).creations_per_minute > 0;
+        if is_limited && matches!(command.action, Action::Run(_)) { Creation::AskFirst } else { Creation::Allow }
     }
 
     /// Forwards a command to an entity without events. Its caller is charged first, and gets that back if it creates

@@ -22,6 +22,7 @@ pub(crate) mod explaining;
 pub(crate) mod feed;
 pub(crate) mod groups;
 pub(crate) mod guard;
+mod head_start;
 pub(crate) mod header;
 pub(crate) mod kinds;
 mod lanes;

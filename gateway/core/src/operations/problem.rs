@@ -198,10 +198,19 @@ impl Problem {
 
     /// Refuses a command of a batch, because it must not overtake the request at the place `earlier`.
     pub(crate) fn failed_dependency(earlier: usize, is_retryable: bool) -> Self {
-        let detail = format!(
-            "this request was not run, because the earlier one for the same entity at /requests/{earlier} has failed"
-        );
+        let detail = format!("this request was not run, because the earlier one at /requests/{earlier} has failed");
         Self::of(ProblemCode::FailedDependency { is_retryable }, detail)
+    }
+
+    /// The problem for a command behind a failed one of its chain. The batch or socket tells its client in its own way.
+    pub(crate) fn held() -> Self {
+        Self::of(ProblemCode::FailedDependency { is_retryable: true }, "an earlier command has failed")
+    }
+
+    /// The problem for an item of a batch whose turn has come too late.
+    pub(crate) fn too_late() -> Self {
+        let detail = "half of the batch's deadline had passed before this request could start, so it was not applied; send it again";
+        Self::new(Code::Overloaded, detail)
     }
 
     /// The problem for a refusal by the port's guard.

@@ -114,6 +114,7 @@ impl Targets {
             idempotency_key: Some(idempotency_key.clone()),
             earlier_key: Some(TARGETS_KIND),
             sequence: None,
+            place: None,
             wants_state: false,
             time,
             traceparent: command.traceparent,

@@ -126,7 +126,7 @@ async fn a_drain_holds_queued_commands_and_finishes_running_ones() {
     let mut socket = world.socket().await;
     world.node.does(Does::Hang);
     socket.send(add(1, false)).await;
-    socket.send(add(2, true)).await;
+    socket.send(add(2, false)).await;
     world.pass(SECOND / 10).await;
     let stopping = world.seams.spawner.spawn(world.gateway.shutdown());
     assert_eq!(socket.within(SECOND).await, [json!({ "leave": true }), json!({ "id": 2, "held": true })]);

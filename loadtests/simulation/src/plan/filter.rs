@@ -59,6 +59,10 @@ impl Filter {
             }
             Traffic::Named(name) => match peer::decode(&payload()) {
                 Ok(Request::As { request, .. } | Request::Sheddable { request, .. }) => {
+                    let request = match peer::decode(request) {
+                        Ok(Request::Linked { request, .. }) => request,
+                        _ => request,
+                    };
                     peer::decode(request).is_ok_and(|request: Request<'_>| is_named(&request, name))
                 }
                 request => request.is_ok_and(|request| is_named(&request, name)),

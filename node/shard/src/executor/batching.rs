@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use berth_node_storage::record::{Agenda, AgendaChange, Outcome, Record, SystemRecord, metadata};
+use berth_node_storage::record::{Agenda, AgendaChange, Outcome, Record, Status, SystemRecord, metadata};
 use berth_shared::planted::{self, Bug};
 use berth_shared::telemetry::AUDIT;
 
@@ -15,6 +15,7 @@ use super::deciding::Decision;
 use super::family::grouping::{RECORD_BYTES, RecordGroup};
 use super::family::last_states::LastStates;
 use super::in_flight::{Decided, Recorded};
+use super::links::Link;
 use super::queued::Queued;
 use super::speculation::{BatchNumber, Speculation};
 use super::verdict::{PlannedRecord, Verdict};
@@ -45,6 +46,8 @@ pub(super) struct Draft {
     pub(super) decided: Vec<Recorded>,
     /// The memory of the states in `after`.
     pub(super) state_bytes: usize,
+    /// True if it has consecutive commands of a chain.
+    pub(super) is_ordered: bool,
 }
 
 impl Batcher {
@@ -105,6 +108,12 @@ impl Batcher {
             self.draft.records[first + 1..].iter_mut().for_each(|record| record.is_joined = true);
         }
         self.draft.decided.insert(position, Recorded::Entity(Decided { command, outcome, version, json }));
+    }
+
+    /// Notes that the next command to be added is part of a chain, and has an outcome with this status.
+    pub(super) fn add_link(&mut self, link: &Link, status: Status) {
+        self.draft.is_ordered |= link.follows_within(self.draft.number);
+        link.note_record(self.draft.number, status);
     }
 
     /// Adds a record that changes only the agenda.

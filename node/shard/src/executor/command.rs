@@ -28,6 +28,7 @@ use berth_shared::views::activity_view::Failure;
 use super::ahead::{Prepared, Replayed, Revival};
 use super::facts::Facts;
 use super::internal_command::InternalCommand;
+use super::links::Link;
 use super::migration_step::Step;
 use super::shedding::Ticket;
 use super::verdict::{Change, Verdict, View};
@@ -317,6 +318,8 @@ pub struct Answer {
     is_stand_in: bool,
     /// Set while the command counts towards its shard's load.
     ticket: Option<Ticket>,
+    /// Set if the command is part of a chain.
+    link: Option<Box<Link>>,
 }
 
 impl Answer {
@@ -335,7 +338,7 @@ impl Answer {
 
     /// `send` also gets the state version of the state in the response. A script kind's state always has one.
     pub fn with_state_version(send: impl FnOnce(Response<'_>, Option<u32>) + Send + 'static) -> Self {
-        Self { send: Box::new(send), state_version: None, report: None, is_stand_in: false, ticket: None }
+        Self { send: Box::new(send), state_version: None, report: None, is_stand_in: false, ticket: None, link: None }
     }
 
     pub(super) fn at_state_version(self, state_version: Option<u32>) -> Self {
@@ -379,6 +382,15 @@ impl Answer {
     /// Attaches the ticket with which the shard has admitted the command.
     pub fn admitted(self, ticket: Ticket) -> Self {
         Self { ticket: Some(ticket), ..self }
+    }
+
+    /// Attaches the command's place in its chain, if it has one.
+    pub fn linked(self, link: Option<Link>) -> Self {
+        Self { link: link.map(Box::new), ..self }
+    }
+
+    pub(super) fn link(&self) -> Option<&Link> {
+        self.link.as_deref()
     }
 
     /// Notes that the command is decided. Returns the time of its arrival, if that ends its wait.
@@ -475,6 +487,10 @@ impl Answer {
         replayed: bool,
         seen: ReadPosition,
     ) {
+        if let Some(link) = &self.link {
+            link.note_outcome(outcome.status);
+        }
+
         let code = match outcome.status {
             Status::Accepted => {
                 let reply = &outcome.reply;

@@ -18,7 +18,7 @@
 //! flight. They add to the command's [report](crate::reports), with the help of [`reporting`].
 //!
 //! The folders have what only some commands need: relatives in [`family`], kinds in TypeScript in [`scripts`], and messages,
-//! timers and calls in [`agenda`]. Numbered commands also wait in [`sequences`].
+//! timers and calls in [`agenda`]. Numbered commands also wait in [`sequences`], and those of a chain in [`links`].
 //!
 //! The executor enforces these rules:
 //!
@@ -26,6 +26,7 @@
 //! - W2: any refusal, drop or change of leadership voids everything decided ahead.
 //! - W3: it decides only in a term whose blank entry is applied.
 //! - W4: an outcome without events waits for every record it was decided on, and for a confirmed leadership.
+//! - W6: a linked command takes effect only after the previous one of its chain has passed.
 //! - S3: it decides nothing between the proposal of a split and its application, and afterwards refuses the entities
 //!   that have left.
 
@@ -47,6 +48,7 @@ mod forgetting;
 pub mod in_flight;
 pub mod internal_command;
 mod invalid;
+pub mod links;
 mod loading;
 pub mod migration_step;
 pub mod pacing;
@@ -89,6 +91,7 @@ use self::config::BATCH_RECORDS_MAX;
 use self::deciding::Decider;
 use self::family::busy::Counting;
 use self::family::last_states::LastStates;
+use self::links::Followers;
 use self::loading::Loader;
 use self::pacing::waiter::Waiter;
 use self::pause::{Pause, Pausing};
@@ -152,6 +155,7 @@ pub struct Executor {
     answering: Answering,
 
     // The stages that only some commands need.
+    followers: Followers,
     agenda: AgendaDecider,
     scheduler: ScriptScheduler,
     replays: Replays,
@@ -188,6 +192,7 @@ impl Executor {
             proposer: Proposer::new(group.clone(), batches.clone(), &config),
             pipeline: Pipeline::new(),
             answering: Answering::new(shard.clone(), group.clone()),
+            followers: Followers::default(),
             agenda: AgendaDecider::new(batches.clone(), config.chains.clone()),
             scheduler,
             replays: Replays::new(internal_sender.downgrade(), replay_turns.clone()),
@@ -204,6 +209,7 @@ impl Executor {
 
     async fn run(mut self) {
         let (mut received, spawner) = (Vec::with_capacity(BATCH_RECORDS_MAX), self.basis.seams.spawner);
+        let shard = self.basis.shard.clone();
         self.leadership_changed();
 
         loop {
@@ -238,6 +244,9 @@ impl Executor {
                 Some(finished) = self.pipeline.next_finished() => self.batch_finished(finished),
                 Some(released) = self.scheduler.next_finished(), if self.scheduler.is_running() => {
                     self.queue.return_from_turns(released);
+                }
+                () = shard.links.next_end(), if !self.followers.is_empty() => {
+                    self.queue.return_from_turns(self.followers.take_ready());
                 }
                 () = self.pausing.changed() => {}
                 _ = self.split_proposed.changed(), if !may_decide => {}

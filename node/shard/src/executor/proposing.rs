@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use berth_node_storage::record::{Batch, Fingerprint, KeyOrigin, Keys, Record, RequestKey, Scope, SystemRecord};
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::Term;
 use berth_shared::planted::{self, Bug};
 use berth_shared::seam::simulation::{self, Mishap};
@@ -32,6 +33,11 @@ impl Proposer {
     pub(super) fn new(group: Arc<dyn Group>, batches: Batches, config: &Config) -> Self {
         let keys = if config.forced_keys_in_memory { Keys::InMemory } else { Keys::OnDisk };
         Self { group, batches, pacer: config.pacing.clone(), keys }
+    }
+
+    /// True if batches may be [ordered](Batch::ordered). Until then, each command of a chain waits for the previous one's commit.
+    pub(super) fn may_order(&self, basis: &Basis) -> bool {
+        self.keys == Keys::OnDisk && basis.shard.state.program.version().allows(ClusterVersion::LINKED_COMMANDS)
     }
 
     /// Proposes a record that changes nothing but the shard's time.
@@ -66,9 +72,8 @@ impl Proposer {
 
         self.batches.records.record(draft.records.len() as f64);
         let span = note_proposal(&basis.shard, &draft.decided, basis.seams.clock.now());
-        let batch =
-            encode(basis, term, self.keys, draft.records).traced(span.as_ref().and_then(TimedSpan::traceparent));
-        let batch = Arc::new(batch);
+        let batch = encode(basis, term, self.keys, draft.is_ordered, draft.records);
+        let batch = Arc::new(batch.traced(span.as_ref().and_then(TimedSpan::traceparent)));
 
         // The machine gets the states after the records, so that this replica need not compute them again.
         basis.shard.machine().expect(batch.clone(), draft.after);
@@ -104,7 +109,8 @@ impl Proposer {
     }
 }
 
-fn encode(basis: &Basis, term: Term, keys: Keys, records: Vec<Record>) -> Batch {
+fn encode(basis: &Basis, term: Term, keys: Keys, is_ordered: bool, records: Vec<Record>) -> Batch {
     let has_keys = basis.speculation.in_flight_len() > 0 || !basis.shard.machine().window.is_empty();
-    Batch::with_keys(term, keys, basis.time.gap().filter(|_| has_keys), records)
+    let gap = basis.time.gap().filter(|_| has_keys);
+    if is_ordered { Batch::ordered(term, gap, records) } else { Batch::with_keys(term, keys, gap, records) }
 }

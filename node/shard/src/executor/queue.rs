@@ -59,7 +59,7 @@ impl<T> CommandQueue<T> {
         self.missing.take()
     }
 
-    /// Returns commands that have waited for their scripts to the front, in the given order.
+    /// Returns commands that have waited for their scripts or in their chains to the front, in the given order.
     pub(super) fn return_from_turns(&mut self, commands: Vec<T>) {
         commands.into_iter().rev().for_each(|command| self.commands.push_front(command));
     }

@@ -22,6 +22,7 @@ use super::deciding::Decision;
 use super::facts::Fact;
 use super::family::latecomers::read_tombstone;
 use super::family::relatives::unindexed_detail;
+use super::links::Link;
 use super::loading::Loaded;
 use super::queued::{AgendaCommand, Queued};
 use super::scripts::migrating::version_to_replay;
@@ -183,6 +184,9 @@ impl Executor {
 
     /// Takes one command through the stages. Each either passes it on, or answers it, or keeps it for later.
     fn decide_entity(&mut self, command: Command, round: &mut Round) {
+        let has_turn = |command: &Command| self.scheduler.turns().has(&command.key);
+        let Some(command) = self.followers.let_prepare(command, has_turn) else { return };
+
         // Retries come first: once an attempt is applied, no other check may claim that the request was refused.
         let Some(command) = self.keep_new(command, round) else { return };
         let Some(command) = command.check_body(&*self.group, round.term) else { return };
@@ -192,6 +196,7 @@ impl Executor {
 
         // Scripts and replays run on other threads. Their command comes here again with the results.
         let turn = scripts::take_turn(&mut self.basis, &mut self.scheduler, &mut self.queue, command, &round.loaded);
+        let turn = turn.and_then(|command| self.followers.let_decide(command, round.batcher.number()));
         let Some(mut command) = turn else { return };
         if let Some(version) = version_to_replay(&self.basis, &command, &round.loaded) {
             if let Some((command, fate)) = self.replays.start(command, version, &self.basis, &round.loaded) {
@@ -239,7 +244,7 @@ impl Executor {
         if command.received().is_some() {
             return Some(command);
         }
-        let command = self.senders.wait_for_sender(command, &*self.basis.seams.clock)?;
+        let command = self.senders.wait_for_sender(command, round.batcher.number(), &*self.basis.seams.clock)?;
         self.retries.keep_new(round.term, command, &mut self.basis, &round.loaded, &mut self.queue)
     }
 
@@ -276,12 +281,20 @@ impl Executor {
 
     /// Adds a decision to the batch, or has it answered if it needs no record.
     fn record(&mut self, command: Command, decision: Decision, round: &mut Round) {
-        if !decision.needs_record(&command) {
+        // Without a record, a retry would be decided anew, and thus after the next command of its chain.
+        let link = command.answer.link();
+        if !decision.needs_record(&command) && !link.is_some_and(Link::is_followed) {
+            if let Some(link) = link {
+                link.fail();
+            }
             return self.answering.answer(round.term, command, decision, &self.basis.speculation);
         }
 
+        if let Some(link) = link.filter(|_| self.proposer.may_order(&self.basis)) {
+            round.batcher.add_link(link, decision.own.verdict.outcome.status);
+        }
         if let Some(sequence) = &command.sequence {
-            self.senders.record(round.batcher.number(), sequence.key.clone());
+            self.senders.record(round.batcher.number(), sequence);
         }
         round.batcher.add(command, decision, &mut self.basis, &mut self.last_states);
     }

@@ -2,7 +2,8 @@
 //! the executor's task.
 //!
 //! Replicas do not check sequence numbers, which would cost each of them a read from disk. Instead the owner has at most one
-//! record per entity and sender under way, and decides the next command only on the stored row (rule Q1).
+//! batch per entity and sender under way, and decides the next command only on the stored row (rule Q1). Only a
+//! [linked](super::links) command with a higher number may join that batch, because it is then applied only after the others.
 
 use bytes::Bytes;
 use hashbrown::HashMap;
@@ -11,9 +12,10 @@ use berth_node_storage::record::{AgendaChange, Outcome, SequenceRow, Status};
 use berth_shared::ids::Version;
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
+use berth_shared::protocol::sequence::Number;
 use berth_shared::seam::Clock;
 
-use super::command::Command;
+use super::command::{Command, Sequence};
 use super::speculation::{BatchNumber, JOINED_MAX};
 
 /// By the keys of their rows. Bounded by the records since the last batch that was applied.
@@ -24,20 +26,32 @@ pub(super) struct Senders(HashMap<Bytes, Sender>);
 struct Sender {
     /// The batch that writes its row.
     batch: BatchNumber,
+    /// Its highest number in that batch.
+    number: Number,
     /// In the order of their arrival.
     waiting: Vec<Command>,
 }
 
 impl Senders {
-    /// Notes that `batch` writes the row with this key.
-    pub(super) fn record(&mut self, batch: BatchNumber, key: Bytes) {
-        self.0.insert(key, Sender { batch, waiting: Vec::new() });
+    /// Notes that `batch` writes this number.
+    pub(super) fn record(&mut self, batch: BatchNumber, &Sequence { ref key, number }: &Sequence) {
+        let waiting = self.0.remove(key).map_or_default(|sender| sender.waiting);
+        self.0.insert(key.clone(), Sender { batch, number, waiting });
     }
 
-    /// Returns the command, unless it must wait because a record of its sender is under way.
-    pub(super) fn wait_for_sender(&mut self, mut command: Command, clock: &dyn Clock) -> Option<Command> {
-        let sender = command.sequence.as_ref().and_then(|sequence| self.0.get_mut(&sequence.key));
-        let Some(Sender { waiting, .. }) = sender else { return Some(command) };
+    /// Returns the command, unless it must wait because a record of its sender is under way. The batch `filled` is still open.
+    pub(super) fn wait_for_sender(
+        &mut self,
+        mut command: Command,
+        filled: BatchNumber,
+        clock: &dyn Clock,
+    ) -> Option<Command> {
+        let Some(sequence) = &command.sequence else { return Some(command) };
+        let Some(Sender { batch, number, waiting }) = self.0.get_mut(&sequence.key) else { return Some(command) };
+        let is_linked = command.answer.link().is_some_and(|link| link.follows_within(filled));
+        if is_linked && *batch == filled && sequence.number > *number {
+            return Some(command);
+        }
 
         if command.is_expired(clock.now()) {
             command.answer.expire();

@@ -86,6 +86,8 @@ struct Notes {
     is_enqueued: bool,
     /// True if the gateway is told to charge its caller for a creation. The attempt after that gets the report.
     awaits_quota: bool,
+    /// True if the command has come too early for its chain. Likewise.
+    is_returned: bool,
     sender: Option<Box<str>>,
     failure: Option<Box<Failure>>,
     lines: Vec<Line>,
@@ -222,6 +224,10 @@ impl OpenReport {
         notes.awaits_quota = matches!(response, Response::Refused(refusal) if refusal.detail == WOULD_CREATE);
     }
 
+    pub(crate) fn note_return(&self) {
+        self.0.notes.lock().is_returned = true;
+    }
+
     pub(crate) fn end_as_repetition(self) {
         self.0.notes.lock().answered = Some((self.now(), (Outcome::Replayed, None)));
     }
@@ -266,9 +272,14 @@ impl Drop for Inner {
         let unanswered = || (self.shard.seams.clock.now(), (Outcome::Unknown, None));
         let (ended, (outcome, reason)) = notes.answered.take().unwrap_or_else(unanswered);
         notes.end_commit(ended);
-        if notes.awaits_quota || (notes.is_enqueued && outcome == Outcome::Postponed) {
+        let preliminary = [
+            (notes.awaits_quota, "check creation"),
+            (notes.is_returned, "check order"),
+            (notes.is_enqueued && outcome == Outcome::Postponed, "join backlog"),
+        ];
+        if let Some((_, step)) = preliminary.into_iter().find(|(applies, _)| *applies) {
             if let Some(own) = &self.span {
-                own.span.rename(if notes.awaits_quota { "check creation" } else { "join backlog" }.to_owned());
+                own.span.rename(step.to_owned());
             }
             return;
         }

@@ -53,7 +53,8 @@ pub enum Verdict {
     KnownKey,
     /// Its entity is not at the version on which it was decided.
     WrongBase,
-    /// It is a message, and another one was received since the one that it follows.
+    /// It is a message, and another one was received since the one that it follows. Or its batch is ordered, and an earlier
+    /// record of its family was dropped.
     OutOfOrder,
     /// A split has given its entity to another shard.
     WrongShard,
@@ -221,7 +222,7 @@ impl Machine {
         for (position, record) in batch.records().iter().enumerate() {
             // A joined record shares the verdict of its group.
             if !record.is_joined {
-                verdict = self.check_group(log_id, batch, position, &on_disk);
+                verdict = self.check_group(log_id, batch, &verdicts, &on_disk);
             }
             verdicts.push(verdict);
             if verdict != Verdict::Applied {
@@ -314,9 +315,18 @@ impl Machine {
         }
     }
 
-    /// Checks the group that begins at `first`. If any of its records fails, all are dropped.
-    fn check_group(&self, log_id: LogId, batch: &Batch, first: usize, on_disk: &HashSet<Scope>) -> Verdict {
-        let (records, mut next) = (batch.records(), first);
+    /// Checks the group that follows the records with the `earlier` verdicts. If any of its records fails, all are dropped.
+    fn check_group(&self, log_id: LogId, batch: &Batch, earlier: &[Verdict], on_disk: &HashSet<Scope>) -> Verdict {
+        let records = batch.records();
+        let mut next = earlier.len();
+
+        let root = records[next].key.root();
+        let holds_up =
+            |(record, verdict): (&Record, &Verdict)| *verdict != Verdict::Applied && record.key.root() == root;
+        if batch.is_ordered() && records.iter().zip(earlier).any(holds_up) {
+            return Verdict::OutOfOrder;
+        }
+
         loop {
             let verdict = self.check(log_id, batch, &records[next], on_disk);
             next += 1;

@@ -27,6 +27,7 @@ mod late_messages;
 mod lifecycle;
 mod lifecycle_scenarios;
 mod limits;
+mod links;
 mod listing;
 mod live_totals;
 mod memory;

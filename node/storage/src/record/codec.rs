@@ -27,6 +27,8 @@ const LAYOUT_VERSION_WITH_KEYS_ON_DISK: u8 = 6;
 const LAYOUT_VERSION_OF_SPLIT: u8 = 7;
 /// Like version 6, and records may be joined to groups.
 const LAYOUT_VERSION_WITH_GROUPS: u8 = 8;
+/// Like version 8, and the batch is ordered.
+const LAYOUT_VERSION_ORDERED: u8 = 9;
 /// Values of the field that begins a record's agenda.
 const NO_AGENDA: u8 = 0;
 const AGENDA: u8 = 1;
@@ -39,7 +41,7 @@ const PREFIX_BYTES: usize = 5;
 /// Reason why bytes are not a valid batch.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the batch has layout version {0}, and this program knows none after {LAYOUT_VERSION_WITH_GROUPS}")]
+    #[error("the batch has layout version {0}, and this program knows none after {LAYOUT_VERSION_ORDERED}")]
     LayoutVersion(u8),
     #[error("the batch's checksum is wrong")]
     Checksum,
@@ -59,22 +61,34 @@ pub(super) struct Fields {
     pub(super) incarnation: Option<u32>,
     pub(super) gap: Option<Gap>,
     pub(super) keys: Keys,
+    pub(super) is_ordered: bool,
     pub(super) records: Vec<Record>,
     pub(super) split: Option<Box<Split>>,
 }
 
 impl Fields {
     pub(super) fn of_split(decision_term: Term, split: Split) -> Self {
-        let split = Some(Box::new(split));
-        Self { decision_term, incarnation: None, gap: None, keys: Keys::InMemory, records: Vec::new(), split }
+        Self { split: Some(Box::new(split)), ..Self::empty(decision_term) }
+    }
+
+    pub(super) fn empty(decision_term: Term) -> Self {
+        Self {
+            decision_term,
+            incarnation: None,
+            gap: None,
+            keys: Keys::InMemory,
+            is_ordered: false,
+            records: Vec::new(),
+            split: None,
+        }
     }
 }
 
 /// Takes the lowest layout that holds the fields, so that an old batch keeps its layout when the archive redacts it.
 pub(super) fn encode(fields: &Fields) -> Bytes {
-    let &Fields { decision_term, incarnation, gap, keys, ref records, ref split } = fields;
+    let &Fields { decision_term, incarnation, gap, keys, is_ordered, ref records, ref split } = fields;
     let mut out = BytesMut::with_capacity(PREFIX_BYTES + 32 + records.iter().map(encoded_len).sum::<usize>());
-    let has_groups = keys == Keys::OnDisk && records.iter().any(|record| record.is_joined);
+    let has_groups = is_ordered || (keys == Keys::OnDisk && records.iter().any(|record| record.is_joined));
     let has_gap = keys == Keys::OnDisk
         || gap.is_some()
         || records.iter().any(|record| record.request.origin == KeyOrigin::Internal);
@@ -83,6 +97,7 @@ pub(super) fn encode(fields: &Fields) -> Bytes {
     out.put_u8(match incarnation {
         Some(_) => LAYOUT_VERSION_WITH_INCARNATION,
         None if split.is_some() => LAYOUT_VERSION_OF_SPLIT,
+        None if is_ordered => LAYOUT_VERSION_ORDERED,
         None if has_groups => LAYOUT_VERSION_WITH_GROUPS,
         None if keys == Keys::OnDisk => LAYOUT_VERSION_WITH_KEYS_ON_DISK,
         None if has_gap => LAYOUT_VERSION_WITH_GAP,
@@ -218,7 +233,7 @@ fn decode_agenda(input: &mut Bytes) -> Result<Option<Box<Agenda>>, Error> {
 pub(super) fn decode(bytes: &Bytes) -> Result<Fields, Error> {
     let mut input = bytes.clone();
     let version = u8::from_le_bytes(array(&mut input, "its version")?);
-    if !(LAYOUT_VERSION..=LAYOUT_VERSION_WITH_GROUPS).contains(&version) {
+    if !(LAYOUT_VERSION..=LAYOUT_VERSION_ORDERED).contains(&version) {
         return Err(Error::LayoutVersion(version));
     }
     let checksum = u32::from_le_bytes(array(&mut input, "its checksum")?);
@@ -256,7 +271,8 @@ pub(super) fn decode(bytes: &Bytes) -> Result<Fields, Error> {
         Err(Error::TrailingBytes)
     } else {
         let keys = if version >= LAYOUT_VERSION_WITH_KEYS_ON_DISK { Keys::OnDisk } else { Keys::InMemory };
-        Ok(Fields { decision_term, incarnation, gap, keys, records, split: None })
+        let is_ordered = version == LAYOUT_VERSION_ORDERED;
+        Ok(Fields { decision_term, incarnation, gap, keys, is_ordered, records, split: None })
     }
 }
 
@@ -511,6 +527,18 @@ mod tests {
     }
 
     #[test]
+    fn an_ordered_batch_reads_the_same_and_stays_ordered() {
+        let grouped = sample_with_group();
+        let written = Batch::ordered(7, grouped.gap(), grouped.records().to_vec());
+        let stored = from_hex(include_str!("samples/batch-v9.hex"));
+        assert_eq!(stored, *written.bytes(), "{}", hex(written.bytes()));
+
+        let read = Batch::decode(stored).unwrap();
+        assert_eq!(read, written);
+        assert!(read.with_records(None, sample()).is_ordered() && !grouped.is_ordered());
+    }
+
+    #[test]
     fn an_impossible_group_is_refused() {
         let [first, second] = sample_with_group().records().to_vec().try_into().unwrap();
         for records in [vec![second.clone()], vec![first, second.clone(), second]] {
@@ -594,7 +622,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn hostile_bytes_never_panic(version in 1_u8..=8, body in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn hostile_bytes_never_panic(version in 1_u8..=9, body in proptest::collection::vec(any::<u8>(), 0..300)) {
             let mut bytes = vec![version];
             bytes.extend(crc32c::crc32c(&body).to_le_bytes());
             bytes.extend(body);

@@ -4,7 +4,7 @@
 //!
 //! | bytes | field |
 //! | --- | --- |
-//! | 1 | layout version: 2 for a batch that begins an incarnation of its shard, 3 where a record has metadata, 4 where one has an agenda, 5 with a gap or a record without a key, 6 with [`Keys::OnDisk`], 8 with a group, else 1 |
+//! | 1 | layout version: 2 for a batch that begins an incarnation of its shard, 3 where a record has metadata, 4 where one has an agenda, 5 with a gap or a record without a key, 6 with [`Keys::OnDisk`], 8 with a group, 9 if it is [ordered](Batch::ordered), else 1 |
 //! | 4 | CRC32C of everything after this field |
 //! | 8 | decision term: the Raft term in which the owner decided |
 //! | 4 | incarnation; only in version 2 |
@@ -41,7 +41,7 @@
 //! | 1 | agenda, from version 4 on: 0 none, 1 rows, 2 rows of a command that is a message |
 //! | 2 + 16 + 16 | the shard that sent the message, the number of the one before, its own number |
 //! | 4 | number of rows; each: 2 + n key, 1 if it is written and 0 if it is removed, 4 + n content if it is written |
-//! | 1 | 1 if the record is in one group with the record before it, else 0; only in version 8 |
+//! | 1 | 1 if the record is in one group with the record before it, else 0; from version 8 on |
 //!
 //! A command that concerns several entities of a family is a *group* of adjacent records, one for each entity. They are applied
 //! together or not at all. One has the command's key and outcome. An entity that was only read has a record without events.
@@ -81,6 +81,7 @@ pub struct Batch {
     incarnation: Option<u32>,
     gap: Option<Gap>,
     keys: Keys,
+    is_ordered: bool,
     records: Vec<Record>,
     split: Option<Box<Split>>,
     trace: Trace,
@@ -194,7 +195,13 @@ impl Batch {
     /// Like [`Self::after_gap`], and says how the keys are kept.
     pub fn with_keys(decision_term: Term, keys: Keys, gap: Option<Gap>, records: Vec<Record>) -> Self {
         debug_assert!(keys == Keys::OnDisk || !records.iter().any(|record| record.is_joined));
-        Self::encoded(codec::Fields { decision_term, incarnation: None, gap, keys, records, split: None })
+        Self::encoded(codec::Fields { gap, keys, records, ..codec::Fields::empty(decision_term) })
+    }
+
+    /// A batch in which no record is applied after a dropped one of its family. Its keys are [on disk](Keys::OnDisk).
+    pub fn ordered(decision_term: Term, gap: Option<Gap>, records: Vec<Record>) -> Self {
+        let empty = codec::Fields::empty(decision_term);
+        Self::encoded(codec::Fields { gap, keys: Keys::OnDisk, is_ordered: true, records, ..empty })
     }
 
     /// Returns a batch that is applied like this one, with another gap and other records. A split has neither, so it stays as it is.
@@ -202,19 +209,15 @@ impl Batch {
         if self.split.is_some() {
             return self.clone();
         }
+        if self.is_ordered {
+            return Self::ordered(self.decision_term, gap, records);
+        }
         Self::with_keys(self.decision_term, self.keys, gap, records)
     }
 
     /// Starts an incarnation of the shard; see [`crate::recovery`].
     pub fn of_incarnation(decision_term: Term, incarnation: u32) -> Self {
-        Self::encoded(codec::Fields {
-            decision_term,
-            incarnation: Some(incarnation),
-            gap: None,
-            keys: Keys::InMemory,
-            records: Vec::new(),
-            split: None,
-        })
+        Self::encoded(codec::Fields { incarnation: Some(incarnation), ..codec::Fields::empty(decision_term) })
     }
 
     /// Splits the shard. Panics unless the split [is valid](Split::is_valid), because no replica could read it from its log.
@@ -228,8 +231,8 @@ impl Batch {
     }
 
     fn of(bytes: Bytes, fields: codec::Fields) -> Self {
-        let codec::Fields { decision_term, incarnation, gap, keys, records, split } = fields;
-        Self { bytes, decision_term, incarnation, gap, keys, records, split, trace: Trace::default() }
+        let codec::Fields { decision_term, incarnation, gap, keys, is_ordered, records, split } = fields;
+        Self { bytes, decision_term, incarnation, gap, keys, is_ordered, records, split, trace: Trace::default() }
     }
 
     /// The same batch, as part of this span.
@@ -272,6 +275,11 @@ impl Batch {
 
     pub fn keys(&self) -> Keys {
         self.keys
+    }
+
+    /// See [`Self::ordered`].
+    pub fn is_ordered(&self) -> bool {
+        self.is_ordered
     }
 
     pub fn records(&self) -> &[Record] {

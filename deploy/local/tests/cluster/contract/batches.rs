@@ -33,6 +33,8 @@ pub(super) fn batches() -> Vec<Line> {
         ("POST", READS, [("berth-session", "{batched}")], batch(&[get("?consistency=session"), get("?version=1"), get("-not"), cached]) => 200 "", [("/responses/0/body/version", "2"), ("/responses/1/body/version", "1"), ("/responses/2/status", "404"), ("/responses/3/status", "304"), ("/responses/3/body", "-")]),
         ("POST", READS, [], batch(&vec![get(""); 101]) => 413 "too-large", []),
         ("POST", READS, [], batch(&[]) => 200 "", [("/responses", "[]")]),
+        ("POST", COMMANDS, [], json!({ "ordered": true, "requests": [run("open", "9"), numbered(4)] }).to_string() => 200 "", [("/responses/0/status", "422"), ("/responses/1/status", "424"), ("/responses/1/body/retry", "false")]),
+        ("POST", READS, [], json!({ "ordered": true, "requests": [] }).to_string() => 400 "invalid-request", []),
         ("POST", COMMANDS, [], batch(&[run("withdraw", "8"), delete]) => 200 "", [("/responses/0/body/version", "3"), ("/responses/1/body/status", "-"), ("/responses/1/status", "204")]),
         ("GET", READS, [], "" => 405 "method-not-allowed", [("allow", "OPTIONS, POST")]),
     ]

@@ -8,7 +8,7 @@ use http::header::{AUTHORIZATION, HOST, ORIGIN};
 use serde_json::Value;
 
 use super::answers::Answers;
-use super::items::{self, Chain};
+use super::items::{self, Chain, Items};
 use super::{ITEMS_MAX, Sort};
 use crate::api::enclosed;
 use crate::api::path::Resource;
@@ -22,8 +22,8 @@ pub fn batch(data: &[u8]) {
     for sort in [Sort::Reads, Sort::Commands] {
         let response = match items::parse(sort, &text, prefix.as_ref()) {
             Err(problem) => problem.into_response("", 0),
-            Ok(chains) => {
-                let mut answers = Answers::new(check(sort, &chains), prefix.as_ref());
+            Ok(Items { chains, is_ordered }) => {
+                let mut answers = Answers::new(check(sort, &chains, is_ordered), prefix.as_ref());
                 for item in chains.iter().flatten() {
                     let refusal = Problem::failed_dependency(0, true).into_response(item.request.uri().path(), 0);
                     answers.add(item.place, refusal);
@@ -39,7 +39,7 @@ pub fn batch(data: &[u8]) {
 
 /// An item cannot speak for its batch, a read changes nothing, and one entity's commands are in one chain, in their order. Returns
 /// the number of items.
-fn check(sort: Sort, chains: &[Chain]) -> usize {
+fn check(sort: Sort, chains: &[Chain], is_ordered: bool) -> usize {
     let mut places: Vec<usize> = chains.iter().flatten().map(|item| item.place).collect();
     places.sort_unstable();
     assert!(places.len() <= ITEMS_MAX && places.iter().copied().eq(0..places.len()), "{places:?}");
@@ -57,7 +57,7 @@ fn check(sort: Sort, chains: &[Chain]) -> usize {
                 entities.insert(key);
             }
         }
-        assert!(entities.len() <= 1, "{entities:?}");
+        assert!(if is_ordered { chains.len() == 1 } else { entities.len() <= 1 }, "{entities:?}");
         assert!(sort == Sort::Reads || entities.into_iter().all(|key| changed.insert(key)), "{chain:?}");
     }
     places.len()

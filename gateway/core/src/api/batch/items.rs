@@ -36,14 +36,21 @@ pub(super) struct Item {
     pub(super) request: Request<Full<Bytes>>,
 }
 
-/// Items that run one after the other: all commands of one entity, or any other item alone.
+/// Items that run one after the other: all of an ordered batch, all commands of one entity, or any other item alone.
 pub(super) type Chain = Vec<Item>;
+
+pub(super) struct Items {
+    pub(super) chains: Vec<Chain>,
+    pub(super) is_ordered: bool,
+}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Batch<'a> {
     #[serde(borrow, deserialize_with = "first_items")]
     requests: Vec<&'a RawValue>,
+    #[serde(default)]
+    ordered: bool,
 }
 
 #[derive(Deserialize)]
@@ -58,11 +65,14 @@ struct Members<'a> {
 }
 
 /// Parses a batch. The bodies of its items share the memory of `text`.
-pub(super) fn parse(sort: Sort, text: &Bytes, prefix: Option<&Prefix>) -> Result<Vec<Chain>, Problem> {
-    let Batch { requests } = object(r#"a batch, {"requests":[...]},"#, text)?;
+pub(super) fn parse(sort: Sort, text: &Bytes, prefix: Option<&Prefix>) -> Result<Items, Problem> {
+    let Batch { requests, ordered: is_ordered } = object(r#"a batch, {"requests":[...]},"#, text)?;
     if requests.len() > ITEMS_MAX {
         let detail = format!("a batch has at most {ITEMS_MAX} requests; send the others in another one");
         return Err(of_item(ITEMS_MAX, Problem::new(Code::TooLarge, detail)));
+    }
+    if is_ordered && sort == Sort::Reads {
+        return Err(Problem::invalid("only a batch of commands can be ordered; leave that member out"));
     }
 
     let mut chains: Vec<Chain> = Vec::with_capacity(requests.len());
@@ -73,12 +83,12 @@ pub(super) fn parse(sort: Sort, text: &Bytes, prefix: Option<&Prefix>) -> Result
         let item = Item { place, route, request };
 
         let chain = entity.map_or(chains.len(), |entity| *by_entity.entry(entity).or_insert(chains.len()));
-        match chains.get_mut(chain) {
+        match chains.get_mut(if is_ordered { 0 } else { chain }) {
             Some(chain) => chain.push(item),
             None => chains.push(vec![item]),
         }
     }
-    Ok(chains)
+    Ok(Items { chains, is_ordered })
 }
 
 /// The kind of a batch's first item, and that entity if the last chain is in its family too. Batches take turns by these.

@@ -1,6 +1,6 @@
 //! `POST /v1/batch/reads` and `POST /v1/batch/commands`: many ordinary requests in one. [`Api::answer`] serves each of the `items`,
-//! so no rule or limit is repeated here. The batch adds only a common caller, session, deadline and trace, and the order of each
-//! entity's commands.
+//! so no rule or limit is repeated here. The batch adds only a common caller, session, deadline and trace, and a
+//! [chain](crate::forward::chain) for each entity's commands, or one for all items if it is ordered.
 //!
 //! A batch waits for its turn once, with the weight of its items, and no gate then refuses an item that can still start in time.
 //! Once an item may have started, the batch's own status is 200. So a refusal of the batch means that nothing was applied (rule G2).
@@ -10,6 +10,7 @@ mod answers;
 pub(super) mod fuzz;
 mod items;
 
+use std::sync::OnceLock;
 use std::vec::IntoIter;
 
 use berth_shared::auth::Principal;
@@ -23,18 +24,19 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use http::header::{HOST, HeaderValue, IF_MATCH, IF_NONE_MATCH};
 use http::request::Parts;
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use parking_lot::Mutex;
 use serde_json::Value;
 
 use self::answers::Answers;
-use self::items::{Chain, Item};
+use self::items::{Chain, Item, Items};
 use super::prefer::{PREFER, Preferences, TimeLeft};
 use super::prefix::Prefix;
 use super::socket::Ticket;
 use super::{Api, Body, Identity, accept, header, query_string};
 use crate::admission::{self, Class, Slot, as_admitted};
+use crate::forward::chain::{End, Place, Rules};
 use crate::nodes::Nodes;
 use crate::operations::body::{self, RequestBody};
 use crate::operations::header::{BERTH_SESSION, IDEMPOTENCY_KEY, TRACEPARENT, TRACESTATE};
@@ -44,8 +46,6 @@ pub(crate) const READS_PATH: &str = "/v1/batch/reads";
 pub(crate) const COMMANDS_PATH: &str = "/v1/batch/commands";
 pub(crate) const ITEMS_MAX: usize = 100;
 const BYTES_MAX: usize = 2 * 1024 * 1024;
-const TOO_LATE: &str =
-    "half of the batch's deadline had passed before this request could start, so it was not applied; send it again";
 
 /// The requests that a batch takes. They have separate paths, so that a proxy or a client can tell which batches change nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +63,8 @@ struct Batch<'a, N> {
     principal: &'a Principal,
     trace: Option<TraceContext<'a>>,
     is_minimal: bool,
+    /// True if a rejection stops the later items too.
+    is_ordered: bool,
     /// No item starts after this time, because a command with too little time left would end with an unknown outcome.
     last_start: BootInstant,
     deadline: BootInstant,
@@ -90,7 +92,7 @@ impl<N: Nodes> Api<N> {
         let _place = operations.entrance.admission.enter_batch().map_err(|limit| operations.entrance.refuse(limit))?;
         let text = operations.receive(body, BYTES_MAX, time).await.map_err(with_own_limit)?;
         let prefix = parts.extensions.get::<Prefix>();
-        let chains = items::parse(sort, &body::without_mark(&text)?, prefix)?;
+        let Items { chains, is_ordered } = items::parse(sort, &body::without_mark(&text)?, prefix)?;
 
         let sort = if sort == Sort::Reads { admission::Sort::ReadBatches } else { admission::Sort::WriteBatches };
         let ((kind, family), deadline) = (items::subject(&chains), began + time);
@@ -104,6 +106,7 @@ impl<N: Nodes> Api<N> {
             principal,
             trace: TraceContext::parse(traceparent),
             is_minimal: preferences.minimal,
+            is_ordered,
             last_start: now + deadline.since(now) / 2,
             deadline,
             answers: Mutex::new(Answers::new(chains.iter().map(Vec::len).sum(), prefix)),
@@ -148,39 +151,77 @@ impl<'a, N: Nodes> Batch<'a, N> {
         }
     }
 
-    /// Runs items in their order. A client may repeat a command whose outcome is not stored, so none may overtake such a command.
-    ///
-    /// They cannot share a log entry. If its answer were lost, the items behind a 504 might have been applied, although
-    /// their 424 promises that they have not run.
+    /// Runs the items of a chain, each as soon as the one before is on its way.
     async fn run_chain(&self, chain: Chain, slot: &Slot) {
-        let mut items = chain.into_iter();
-        let refusal = loop {
-            let Some(mut item) = items.next() else { return };
-            let began = self.now();
-            if began >= self.last_start {
-                let problem = Problem::new(Code::Overloaded, TOO_LATE);
-                self.refuse(&item, problem.clone());
-                break problem;
-            }
-
-            let ticket = (items.len() > 0).then(Ticket::without_permit);
-            self.complete(&mut item.request, ticket.clone());
-            let response = self.api.answer(item.request).await;
-            // A shard without an owner is no reason to run fewer batches.
-            if !response.status().is_server_error() {
-                slot.observe(self.api.operations.forward.outcome(began, Some(0)));
-            }
-            let body = self.answers.lock().add(item.place, response);
-            if ticket.is_some_and(|ticket| !ticket.is_stored())
-                && let Some(problem) = obstacle(item.place, &body)
-            {
-                break problem;
-            }
+        let chain = match <[Item; 1]>::try_from(chain) {
+            Ok([item]) => return self.run_alone(item, slot).await,
+            Err(chain) => chain,
         };
 
-        for item in items {
-            self.refuse(&item, refusal.clone());
+        let first = Place::first(Rules { rejection_passes: !self.is_ordered, last_start: Some(self.last_start) });
+        let places = std::iter::successors(Some(first), |place| Some(place.next()));
+        let refusal = OnceLock::new();
+        let running: FuturesUnordered<_> =
+            chain.into_iter().zip(places).map(|(item, place)| self.run_linked(item, place, slot, &refusal)).collect();
+        running.count().await;
+    }
+
+    async fn run_alone(&self, item: Item, slot: &Slot) {
+        if self.now() >= self.last_start {
+            return self.refuse(&item, Problem::too_late());
         }
+        let response = self.serve(item.request, None, Some(slot)).await;
+        self.answers.lock().add(item.place, response);
+    }
+
+    /// Runs an item of a longer chain. The first one that fails sets the `refusal` of all that have not run.
+    async fn run_linked(&self, item: Item, place: Place, slot: &Slot, refusal: &OnceLock<Problem>) {
+        // The chain has room for one item. Without more, or without the time to go ahead, the item waits for its turn.
+        let mut may_run = place.may_begin().await;
+        let room = (may_run && !place.has_turn()).then(|| self.api.operations.entrance.admission.try_reserve_item());
+        if matches!(room, Some(None)) || place.is_late(self.now()) {
+            may_run = place.turn().await == End::Passed && !place.is_late(self.now());
+        }
+        if !may_run {
+            self.refuse(&item, refusal.get_or_init(Problem::too_late).clone());
+            return place.end(End::Failed);
+        }
+
+        let ticket = Ticket::new(None, Some(place.clone()));
+        let uri = item.request.uri().clone();
+        let mut response = self.serve(item.request, Some(ticket.clone()), place.has_turn().then_some(slot)).await;
+        if ticket.is_held().await {
+            response = refusal.get_or_init(Problem::held).clone().into_response(uri.path(), self.trace_id());
+        }
+
+        let is_late = response.status() == StatusCode::TOO_MANY_REQUESTS && place.is_late(self.now());
+        let body = self.answers.lock().add(item.place, response);
+        let mut end = ticket.end();
+        if end != End::Passed {
+            match obstacle(item.place, &body) {
+                Some(problem) => drop(refusal.set(if is_late { Problem::too_late() } else { problem })),
+                None => end = End::Passed,
+            }
+        }
+        place.end(end);
+    }
+
+    /// Answers an item. The batch's gate learns from those that have its `slot`, and wait for no other item.
+    async fn serve(
+        &self,
+        mut request: Request<Full<Bytes>>,
+        ticket: Option<Ticket>,
+        slot: Option<&Slot>,
+    ) -> Response<Body> {
+        let began = self.now();
+        self.complete(&mut request, ticket);
+        let response = self.api.answer(request).await;
+
+        // A shard without an owner is no reason to run fewer batches.
+        if let Some(slot) = slot.filter(|_| !response.status().is_server_error()) {
+            slot.observe(self.api.operations.forward.outcome(began, Some(0)));
+        }
+        response
     }
 
     /// Gives an item what it shares with the others.
@@ -216,11 +257,16 @@ impl<'a, N: Nodes> Batch<'a, N> {
 
     /// Answers an item that does not run.
     fn refuse(&self, item: &Item, problem: Problem) {
-        let (trace_id, now) = (self.trace.map_or(0, |trace| trace.parent.trace_id()), self.now());
+        let trace_id = self.trace_id();
+        let now = self.now();
         problem.log(trace_id);
         let response = problem.into_response(item.request.uri().path(), trace_id);
         self.api.operations.metrics.count_request(item.route, response.status(), now, now);
         self.answers.lock().add(item.place, response);
+    }
+
+    fn trace_id(&self) -> u128 {
+        self.trace.map_or(0, |trace| trace.parent.trace_id())
     }
 
     fn now(&self) -> BootInstant {
@@ -252,7 +298,7 @@ fn check_head(sort: Sort, parts: &Parts) -> Result<(), Problem> {
     }
 }
 
-/// The refusal of the items behind one whose outcome is not stored, and whose problem is `document`. `None` if its sequence number
+/// The refusal of the items behind one that has not passed, and whose problem is `document`. `None` if its sequence number
 /// has been passed, as when a batch is sent again, because it can then never run.
 fn obstacle(place: usize, document: &[u8]) -> Option<Problem> {
     let document: Value = serde_json::from_slice(document).unwrap_or_default();

@@ -1,8 +1,9 @@
 //! Keeps the commands of one socket in order, with a queue per entity or family. Pure.
 //!
-//! A command starts once the one before it has ended. If that outcome is not stored, the client may still retry it, so the queue
-//! is broken: commands that the client has sent *behind* it must not overtake it, and are returned. The client sends a command
-//! without that mark only when it has all earlier answers, so such a command mends the queue.
+//! A command that the client has sent *behind* the running ones joins their [chain](crate::forward::chain). Any other starts a new chain
+//! once they have ended. If an outcome is not stored, the client may still retry that command, so the queue is broken: the commands
+//! behind it must not overtake it, and are returned. The client sends a command without that mark only when it has all earlier
+//! answers, so such a command mends the queue.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,13 +27,14 @@ pub(super) enum QueueName {
 /// What to do with a command whose turn has come.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step<T> {
+    /// It joins the chain of the queue's running commands, if there are any.
     Run(T),
     Hold(T),
 }
 
 #[derive(Debug)]
 struct Queue<T> {
-    is_running: bool,
+    running: usize,
     is_broken: bool,
     /// Has no two gaps in a row, so the limit on a socket's requests bounds it.
     waiting: VecDeque<Entry<T>>,
@@ -59,6 +61,7 @@ impl<T> Queues<T> {
     }
 
     pub(super) fn push(&mut self, name: &QueueName, command: T, is_behind: bool) {
+        let is_behind = is_behind && !planted::is(Bug::SocketIgnoresBehind);
         self.queue(name).waiting.push_back(Entry::Command { command, is_behind });
     }
 
@@ -70,24 +73,30 @@ impl<T> Queues<T> {
         }
     }
 
-    /// Ends the running command.
+    /// Ends the first of the running commands.
     pub(super) fn finish(&mut self, name: &QueueName, is_stored: bool) {
         let queue = self.queue(name);
-        (queue.is_running, queue.is_broken) = (false, !is_stored);
+        queue.running -= 1;
+        queue.is_broken |= !is_stored;
     }
 
     /// The next step for a queue. After each change, call it until it returns `None`.
     pub(super) fn step(&mut self, name: &QueueName) -> Option<Step<T>> {
-        let queue = self.by_name.get_mut(name).filter(|queue| !queue.is_running)?;
+        let queue = self.by_name.get_mut(name)?;
+        if queue.running > 0 {
+            return queue.take_follower().map(Step::Run);
+        }
+
         while let Some(entry) = queue.waiting.pop_front() {
             let Entry::Command { command, is_behind } = entry else {
                 queue.is_broken = true;
                 continue;
             };
-            if is_behind && queue.is_broken && !planted::is(Bug::SocketIgnoresBehind) {
+            if is_behind && queue.is_broken {
                 return Some(Step::Hold(command));
             }
-            queue.is_running = true;
+            queue.running = 1;
+            queue.is_broken = false;
             return Some(Step::Run(command));
         }
         if queue.is_broken {
@@ -107,8 +116,17 @@ impl<T> Queues<T> {
     }
 
     fn queue(&mut self, name: &QueueName) -> &mut Queue<T> {
-        let new = || Queue { is_running: false, is_broken: false, waiting: VecDeque::new() };
+        let new = || Queue { running: 0, is_broken: false, waiting: VecDeque::new() };
         self.by_name.entry(name.clone()).or_insert_with(new)
+    }
+}
+
+impl<T> Queue<T> {
+    fn take_follower(&mut self) -> Option<T> {
+        let follows = |entry: &mut Entry<T>| !self.is_broken && matches!(entry, Entry::Command { is_behind: true, .. });
+        let Entry::Command { command, .. } = self.waiting.pop_front_if(follows)? else { return None };
+        self.running += 1;
+        Some(command)
     }
 }
 
@@ -131,16 +149,16 @@ mod tests {
         queues.push(&a, 1, false);
         queues.push(&a, 2, true);
         queues.push(&key("b"), 9, true);
-        assert_eq!((steps(&mut queues, "a"), steps(&mut queues, "b")), (vec![Run(1)], vec![Run(9)]));
+        assert_eq!((steps(&mut queues, "a"), steps(&mut queues, "b")), (vec![Run(1), Run(2)], vec![Run(9)]));
         queues.finish(&a, false);
-        assert_eq!(steps(&mut queues, "a"), [Hold(2)]);
         // The client has sent this one before it saw the failure.
         queues.push(&a, 3, true);
         queues.push(&a, 1, false);
         queues.push(&a, 2, true);
-        assert_eq!(steps(&mut queues, "a"), [Hold(3), Run(1)]);
+        assert_eq!(steps(&mut queues, "a"), []);
+        queues.finish(&a, false);
+        assert_eq!(steps(&mut queues, "a"), [Hold(3), Run(1), Run(2)]);
         queues.finish(&a, true);
-        assert_eq!(steps(&mut queues, "a"), [Run(2)]);
         queues.finish(&a, true);
         assert_eq!((steps(&mut queues, "a"), queues.count()), (vec![], 1));
     }
@@ -153,9 +171,10 @@ mod tests {
         (0..100).for_each(|_| queues.push_refused(&a));
         queues.push(&a, 4, true);
         assert_eq!(queues.by_name[&a].waiting.len(), 4);
-        for expected in [Run(1), Run(2), Hold(4)] {
-            assert_eq!(steps(&mut queues, "a"), [expected]);
+        for expected in [vec![Run(1), Run(2)], vec![]] {
+            assert_eq!(steps(&mut queues, "a"), expected);
             queues.finish(&a, true);
         }
+        assert_eq!(steps(&mut queues, "a"), [Hold(4)]);
     }
 }

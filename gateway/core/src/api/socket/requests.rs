@@ -24,9 +24,11 @@ use super::queues::{QueueName, Queues, Step};
 use super::subscriptions::Subscriptions;
 use super::ticket::{Stored, Ticket};
 use super::wire::Wire;
+use crate::admission::Permit;
 use crate::admission::callers::Hold;
 use crate::api::Api;
 use crate::api::answer::put_number;
+use crate::forward::chain::{End, Place, Rules};
 use crate::metrics::Route;
 use crate::nodes::Nodes;
 use crate::operations::problem::Problem;
@@ -45,6 +47,8 @@ pub(super) struct Requests<N> {
     /// The sum of the bytes in `open`.
     open_bytes: usize,
     queues: Queues<Command>,
+    /// The place of the last command of each queue that runs any, with the number of its flight.
+    last_places: BTreeMap<QueueName, (u64, Place)>,
     flights: Flights,
     /// A cancelled request yields `None`.
     running: FuturesUnordered<BoxFuture<'static, Option<Event>>>,
@@ -72,14 +76,14 @@ struct Open {
 struct Admitted {
     request: Request<Full<Bytes>>,
     /// Set for a command.
-    ticket: Option<Ticket>,
+    permit: Option<Permit>,
     hold: Option<Hold>,
 }
 
 struct Command {
     id: Id,
     request: Request<Full<Bytes>>,
-    ticket: Ticket,
+    permit: Permit,
     effect: Effect,
     settle: Vec<Id>,
 }
@@ -91,9 +95,11 @@ enum Event {
     /// A request has its answer. If it has waited with `until`, the number of its flight is given too.
     Answered(Id, Option<u64>, BytesMut),
     /// The command of this flight has its answer.
-    Ended(u64, Option<Stored>, BytesMut),
+    Ended(u64, Ticket, BytesMut),
     /// The command of this flight is accepted, and waits with `until`.
-    Waits(u64, Version, Answer),
+    Waits(u64, Ticket, Version, Answer),
+    /// The command of this flight has not run, because an earlier one has failed.
+    Held(u64, Ticket),
     /// The queries of this flight have had their time.
     Overdue(u64),
 }
@@ -105,6 +111,7 @@ impl<N: Nodes> Requests<N> {
             open: BTreeMap::new(),
             open_bytes: 0,
             queues: Queues::new(),
+            last_places: BTreeMap::new(),
             flights: Flights::default(),
             running: FuturesUnordered::new(),
             is_leaving: false,
@@ -136,7 +143,7 @@ impl<N: Nodes> Requests<N> {
         }
         let effect = Effect::of(&asked);
         let queue = effect.queue(self.orders_families);
-        let Admitted { request, ticket, hold } = match self.admit(&asked, text, &effect, outlets.caller) {
+        let Admitted { request, permit, hold } = match self.admit(&asked, text, &effect, outlets.caller) {
             Ok(admitted) => admitted,
             Err(problem) => {
                 self.refuse(id, envelope::path_of(&asked), problem, outlets.wire);
@@ -149,14 +156,14 @@ impl<N: Nodes> Requests<N> {
         };
         self.open.insert(id, Open { bytes: text.len(), abort: None, _hold: hold });
         self.open_bytes += text.len();
-        let Some(ticket) = ticket else {
+        let Some(permit) = permit else {
             let answer = self.answer(id, request, outlets.caller);
             return self.await_answer(id, None, answer);
         };
         let mut settle = asked.settle;
         settle.sort_unstable();
         settle.dedup();
-        let command = Command { id, request, ticket, effect, settle };
+        let command = Command { id, request, permit, effect, settle };
         if let Some(queue) = &queue {
             self.queues.push(queue, command, asked.is_behind);
             self.advance(queue, outlets);
@@ -193,13 +200,20 @@ impl<N: Nodes> Requests<N> {
         let Poll::Ready(Some(event)) = self.running.poll_next_unpin(context) else { return Poll::Pending };
         match event {
             Some(Event::Answered(id, number, message)) => self.finish(id, number, message, outlets.wire),
-            Some(Event::Ended(number, stored, message)) => self.land(number, stored, (message, true), outlets),
-            Some(Event::Waits(number, version, answer)) => {
+            Some(Event::Ended(number, ticket, message)) => self.land(number, &ticket, (message, true), outlets),
+            Some(Event::Held(number, ticket)) => {
+                let Some(id) = self.flights.get_mut(number).map(|flight| flight.id) else { return Poll::Ready(()) };
+                self.api.operations.metrics.socket_requests_held.increment();
+                let mut message = message::begin(id);
+                message.put_slice(b",\"held\":true");
+                self.land(number, &ticket, (message, true), outlets);
+            }
+            Some(Event::Waits(number, ticket, version, answer)) => {
                 let Some(id) = self.flights.get_mut(number).map(|flight| flight.id) else { return Poll::Ready(()) };
                 self.await_answer(id, Some(number), answer);
                 let mut message = message::begin(id);
                 put_number(&mut message, ",\"stored\":", version);
-                self.land(number, Some(Stored::Accepted(version)), (message, false), outlets);
+                self.land(number, &ticket, (message, false), outlets);
             }
             Some(Event::Overdue(number)) => {
                 if let Some(landing) = self.landing(number) {
@@ -255,10 +269,10 @@ impl<N: Nodes> Requests<N> {
         self.api.operations.entrance.check_processor(&asked.method, envelope::path_of(asked))?;
         let request = envelope::open(asked, text)?;
         if *effect == Effect::Other {
-            return Ok(Admitted { request, ticket: None, hold: None });
+            return Ok(Admitted { request, permit: None, hold: None });
         }
         let hold = self.api.operations.limits.hold_socket_command(&caller.principal)?;
-        Ok(Admitted { request, ticket: Some(Ticket::new(self.api.operations.entrance.admit()?)), hold })
+        Ok(Admitted { request, permit: Some(self.api.operations.entrance.admit()?), hold })
     }
 
     fn refuse(&self, id: Id, path: &str, problem: Problem, wire: &mut Wire) {
@@ -283,7 +297,7 @@ impl<N: Nodes> Requests<N> {
     fn advance(&mut self, queue: &QueueName, outlets: &mut Outlets<'_, N>) {
         while let Some(step) = self.queues.step(queue) {
             match step {
-                Step::Run(command) => self.start(command, Some(queue.clone()), outlets.caller),
+                Step::Run(command) => self.start(command, Some(queue), outlets.caller),
                 Step::Hold(command) => self.hold(command.id, outlets.wire),
             }
         }
@@ -304,35 +318,56 @@ impl<N: Nodes> Requests<N> {
         self.running.push(Box::pin(answer.map(move |message| Some(Event::Answered(id, flight, message.ok()?)))));
     }
 
+    /// Starts a command, behind the running ones of its queue.
     fn start(
         &mut self,
-        Command { id, mut request, ticket, effect, settle }: Command,
-        queue: Option<QueueName>,
+        Command { id, mut request, permit, effect, settle }: Command,
+        queue: Option<&QueueName>,
         caller: &Caller,
     ) {
         let family = effect.family();
         let entity = if let Effect::Command(entity) = effect { Some(entity) } else { None };
-        let number = self.flights.start(Flight { id, entity, family, queue, queries: settle, landing: None });
+        let flight = Flight { id, entity, family, queue: queue.cloned(), queries: settle, landing: None };
+        let number = self.flights.start(flight);
+        let ticket = Ticket::new(Some(permit), queue.map(|queue| self.take_place(queue, number)));
+
         request.extensions_mut().insert(ticket.clone());
         let mut answer = self.answer(id, request, caller);
         self.running.push(Box::pin(async move {
+            if let Some(place) = ticket.place()
+                && !place.may_begin().await
+            {
+                return Some(Event::Held(number, ticket));
+            }
+
             // After its acceptance, only `until` makes a command wait.
             let ended = poll_fn(|context| match (answer.poll_unpin(context), ticket.outcome()) {
                 (Poll::Ready(message), _) => Poll::Ready(Ok(message)),
                 (Poll::Pending, Some(Stored::Accepted(version))) => Poll::Ready(Err(version)),
                 (Poll::Pending, _) => Poll::Pending,
             });
-            Some(match ended.await {
-                Ok(message) => Event::Ended(number, ticket.outcome(), message),
-                Err(version) => Event::Waits(number, version, answer),
+            let ended = ended.await;
+            let is_held = ticket.is_held().await;
+            Some(match ended {
+                Ok(_) if is_held => Event::Held(number, ticket),
+                Ok(message) => Event::Ended(number, ticket, message),
+                Err(version) => Event::Waits(number, ticket, version, answer),
             })
         }));
     }
 
+    /// The place of the flight with this `number` in its queue's chain.
+    fn take_place(&mut self, queue: &QueueName, number: u64) -> Place {
+        let first = || Place::first(Rules { rejection_passes: true, last_start: None });
+        let place = self.last_places.get(queue).map_or_else(first, |(_, last)| last.next());
+        self.last_places.insert(queue.clone(), (number, place.clone()));
+        place
+    }
+
     /// Prepares the message with a command's outcome for [`Self::send_landed`], and lets the queue go on.
-    fn land(&mut self, number: u64, stored: Option<Stored>, told: (BytesMut, bool), outlets: &mut Outlets<'_, N>) {
+    fn land(&mut self, number: u64, ticket: &Ticket, told: (BytesMut, bool), outlets: &mut Outlets<'_, N>) {
         let Some(flight) = self.flights.get_mut(number) else { return };
-        let is_accepted = matches!(stored, Some(Stored::Accepted(_)));
+        let is_accepted = matches!(ticket.outcome(), Some(Stored::Accepted(_)));
         let settles = is_accepted && flight.family.as_ref().is_some_and(|root| outlets.frames.settle(root, flight.id));
         let settled = flight.queries.iter().filter(|_| is_accepted);
         let refreshes: Vec<_> = settled.filter_map(|id| outlets.subscriptions.refresh(*id)).collect();
@@ -341,10 +376,14 @@ impl<N: Nodes> Requests<N> {
             self.running.push(Box::pin(time.map(move |()| Some(Event::Overdue(number)))));
         }
         flight.landing = Some(Landing { message: told.0, is_answer: told.1, refreshes, settles, is_overdue: false });
-        let Some(queue) = flight.queue.clone() else { return };
+        let Some((queue, place)) = flight.queue.clone().zip(ticket.place()) else { return };
         // Before any `held` that follows from it.
         self.send_landed(outlets);
-        self.queues.finish(&queue, stored.is_some());
+        place.end(ticket.end());
+        if self.last_places.get(&queue).is_some_and(|(last, _)| *last == number) {
+            self.last_places.remove(&queue);
+        }
+        self.queues.finish(&queue, ticket.end() == End::Passed);
         self.advance(&queue, outlets);
     }
 

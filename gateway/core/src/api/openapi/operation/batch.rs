@@ -23,6 +23,9 @@ const IDS: [&str; 2] = [parameter::ID_EXAMPLE, "zenith"];
 struct BatchRequest {
     #[schemars(length(max = 100))]
     requests: Vec<BatchedRequest>,
+    /// For commands: all requests run in their order, and any refusal stops the later ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ordered: Option<bool>,
 }
 
 /// A request as it would be sent by itself.
