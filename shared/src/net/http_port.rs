@@ -10,11 +10,14 @@ mod handle;
 pub mod host;
 mod leaving;
 mod lingering;
+mod liveness;
 mod lobby;
 pub mod origin;
 mod resets;
 mod resting;
 mod stalled;
+#[cfg(test)]
+mod tests;
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -43,7 +46,7 @@ use crate::seam::network::{Listener, Stream};
 use crate::seam::{BootInstant, Seams, Spawner};
 use abandoned::unless_abandoned;
 use activity::{Activity, Timeouts};
-use carrier::{Carrier, PONG_MAX};
+use carrier::Carrier;
 use framing::IsAmbiguous;
 use handle::{HANDSHAKE_TIME, Phases};
 use lobby::{Lobby, StartLimit, Starting};
@@ -61,6 +64,8 @@ const STREAMS_MAX: u32 = 256;
 const RESETS_OURS_MAX: usize = 256;
 /// Maximum size of unsent response data per HTTP/2 stream. Beyond it, back-pressure stops the response body.
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
+/// The HTTP library's own limit for the answer to a ping. It would cut slow downloads, so [`Activity`] judges a client's silence instead.
+const LIBRARY_PONG_MAX: Duration = Duration::from_hours(24);
 /// Time limit for the TLS handshake.
 const TLS_GREETING_MAX: Duration = Duration::from_secs(10);
 /// Pause after a failed accept, which happens when file descriptors run out.
@@ -156,11 +161,12 @@ pub fn take_over(parts: &Parts, serve: Box<dyn FnOnce(Stream) -> BoxFuture<'stat
     true
 }
 
-/// Tells the port that the request with these extensions is refused for lack of processor time. An HTTP/2 connection may then rest
-/// for a moment, so that further refusals cost less.
-pub fn let_connection_rest(extensions: &Extensions) {
+/// Tells the port that the request with these extensions is refused for lack of processor time. Nothing more is read from its
+/// connection during the `pause`. An HTTP/2 connection may also rest for a moment, so that further refusals cost less.
+pub fn let_connection_rest(extensions: &Extensions, pause: Duration) {
     if let Some(connection) = extensions.get::<Connection>() {
         connection.activity.wish_to_rest();
+        connection.activity.pause_reading(pause);
     }
 }
 
@@ -335,7 +341,7 @@ where
             .http2()
             .timer(TokioTimer::new())
             .keep_alive_interval(self.config.header_timeout)
-            .keep_alive_timeout(PONG_MAX)
+            .keep_alive_timeout(LIBRARY_PONG_MAX)
             .max_header_list_size(HEAD_BYTES_MAX)
             .max_concurrent_streams(STREAMS_MAX)
             .max_send_buf_size(SEND_BUFFER_BYTES)

@@ -176,6 +176,16 @@ impl Gates {
         Ok(Slot { gates: self.clone(), key, own, was_alone: at_node <= 1, tenant, place })
     }
 
+    /// Refuses a request that would wait too long at its own gate. One that passes has not joined it yet.
+    pub(super) fn check(&self, key: Key, Arrival { tenant, now, .. }: Arrival, size: Size) -> Result<(), Refused> {
+        let mut state = self.0.state.lock();
+        let gate = state.gates.get_mut(&key).filter(|gate| gate.refuses(tenant, size, self.0.latency_target / 2, now));
+        let Some(gate) = gate else { return Ok(()) };
+
+        gate.count_arrival(now);
+        Err(refuse(gate, tenant, now))
+    }
+
     /// A flood begins with room for as many requests as have made the node slow, unless that is slow without them.
     fn flood_bounds(&self, congestion: &Congestion, at_node: u64) -> Bounds {
         let mut bounds = Bounds { members: Members::Flood, ..self.shared_bounds(FLOOD_WINDOW) };

@@ -5,7 +5,7 @@
 //!
 //! | | control | test |
 //! | --- | --- | --- |
-//! | 1 | The [`run_queue`], while the gateway lacks processor time. gRPC and sockets ask before decoding, refused sockets and HTTP/2 connections are read slowly, and new connections wait unread. | `busy_threads_get_requests_only_as_others_end` |
+//! | 1 | The [`run_queue`], while the gateway lacks processor time. gRPC and sockets ask before decoding. Connections are not read while their [`refusals`] exceed a budget, and new ones wait unread. | `busy_threads_get_requests_only_as_others_end`, `an_endless_flood_leaves_half_of_the_capacity` |
 //! | 2 | An operator's limits for [`callers`] and their [`rate`]. | `each_credential_has_a_quota_of_its_own_and_refusals_spend_it` |
 //! | 3 | Bounds on memory: requests in all, per family and per [node](nodes), batches, buffered pages, and the bytes of a class. | `a_hot_entity_is_429_while_others_are_served`, `batches_leave_half_of_the_permits_to_others`, `a_node_whose_disk_stalls_costs_the_shards_of_others_nothing`, `buffered_pages_are_bounded_over_all_kinds`, `a_class_leaves_room_in_the_connections_queue` |
 //! | 4 | Gates: those of its batch, of its [family](families) if it is a command, and of its [`class`], which slow classes [share](gates). | `an_admitted_batch_is_finished`, `a_family_gets_the_share_that_it_finishes_quickly`, `an_overload_costs_only_its_excess_however_it_is_spread` |
@@ -24,6 +24,7 @@ mod gates;
 mod nodes;
 mod overload;
 pub(crate) mod rate;
+mod refusals;
 mod run_queue;
 mod trend;
 mod usage;
@@ -245,13 +246,17 @@ impl Admission {
     /// take only a quarter of the gateway's permits.
     pub(crate) fn join_batch(&self, class: Class<'_>, arrival: Arrival, items: usize) -> Result<Slot, Refused> {
         let running_max = self.config.in_flight_max.div_ceil(4) as u64;
-        let size = Size { items: (items as u64).clamp(1, running_max), weight: 1 };
         let bounds = || Bounds {
             running_max,
             waiting_max: running_max.div_ceil(2).max(16) as usize,
             ..self.bounds(BATCH_WINDOW)
         };
-        self.classes.join(self.key(class), arrival, size, Fullness::IRRELEVANT, bounds)
+        self.classes.join(self.key(class), arrival, self.size_of_batch(items), Fullness::IRRELEVANT, bounds)
+    }
+
+    /// Refuses a batch that [`Self::join_batch`] would refuse.
+    pub(crate) fn check_batch(&self, class: Class<'_>, arrival: Arrival, items: usize) -> Result<(), Refused> {
+        self.classes.check(self.key(class), arrival, self.size_of_batch(items))
     }
 
     /// Counts a search that a bound on memory has refused before its gate, so that it is reported like the gate's own refusals.
@@ -304,6 +309,10 @@ impl Admission {
     fn node_limits(&self) -> impl Iterator<Item = usize> {
         let (cut, most) = (self.classes.cut_limits(self.clock.now()), self.config.in_flight_per_node_max);
         self.nodes.known().into_iter().map(move |node| cut.get(&node).map_or(most, |limit| most.min(*limit as usize)))
+    }
+
+    fn size_of_batch(&self, items: usize) -> Size {
+        Size { items: items.clamp(1, self.config.in_flight_max.div_ceil(4)) as u64, weight: 1 }
     }
 
     fn reserve_left(&self) -> f64 {

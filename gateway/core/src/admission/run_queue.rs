@@ -9,6 +9,8 @@
 //! The [cheapest requests](Excess::Held) wait for their refusals too. Each refusal frees a connection for the next request, so
 //! with thousands of connections, refusing all of them on time would take the whole processor.
 //!
+//! Any other refusal is prompt, but counts against a [budget](super::refusals).
+//!
 //! A request on a new connection has cost most of its time before it gets here. So the limit also [governs](RunQueue::starting_max)
 //! how many new connections the port reads from.
 
@@ -22,6 +24,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::fair_queue::{FairQueue, Number, Tenant};
+use super::refusals::Refusals;
 use crate::outcomes::PATIENCE_MIN;
 
 /// The interval at which the threads are looked at.
@@ -78,6 +81,7 @@ struct State {
     now: BootInstant,
     busy_period: Option<u64>,
     refused_at: Option<BootInstant>,
+    refusals: Refusals,
     /// When a client has last given up its wait, and how long that had taken.
     last_leaver: Option<(BootInstant, Duration)>,
 }
@@ -122,6 +126,7 @@ impl RunQueue {
             now: BootInstant(0),
             busy_period,
             refused_at,
+            refusals: Refusals::new(),
             last_leaver,
         };
         let (is_active, next_look) = Default::default();
@@ -157,6 +162,11 @@ impl RunQueue {
     /// True if a new request would be [refused](Excess::Refused) at once.
     pub(crate) fn refuses(&self, tenant: Tenant, now: BootInstant) -> bool {
         self.0.state.lock().refuses(tenant, now, self.0.wait_max)
+    }
+
+    /// Counts a refusal, and returns the time for which its connection is not to be read.
+    pub(crate) fn charge_refusal(&self, now: BootInstant) -> Duration {
+        if self.is_active() { self.0.state.lock().refusals.charge(now) } else { Duration::ZERO }
     }
 
     /// True if requests have just been refused at once.
@@ -290,6 +300,7 @@ impl State {
     fn tick(&mut self, is_busy: bool, now: BootInstant) {
         self.limit = if is_busy { LIMIT_MIN.max(self.limit * 3 / 4) } else { self.limit + self.limit / 8 };
         (self.ticks, self.now) = (self.ticks + 1, now);
+        self.refusals.tick(TICK);
         if self.ticks.is_multiple_of(PERIOD_TICKS) {
             self.running = [0, self.running[0]];
         }
@@ -300,6 +311,9 @@ impl State {
         let age = (self.period() - grant.period) as usize;
         if let Some(running) = self.running.get_mut(age) {
             *running -= 1;
+        }
+        if grant.is_served {
+            self.refusals.count_served();
         }
         self.release();
     }

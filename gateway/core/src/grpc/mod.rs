@@ -125,7 +125,7 @@ impl<N: Nodes> Grpc<N> {
         let (seams, path) = (&self.operations.seams, request.uri().path());
         let problem = self.operations.entrance.check_processor(request.method().as_str(), path).err()?;
         self.count(Method::of(path), Code::ResourceExhausted, seams.clock.now());
-        http_port::let_connection_rest(request.extensions());
+        http_port::let_connection_rest(request.extensions(), self.operations.entrance.charge_refusal());
 
         let headers = self.saturated.get_or_init(|| {
             let status = status::of(problem, None, Traceparent::start(&*seams.random));

@@ -97,6 +97,11 @@ impl<N: Nodes> Entrance<N> {
         Err(self.refuse(LimitReached::Processor))
     }
 
+    /// Counts a refusal for overload. Returns the time for which a saturated gateway reads no more from its connection.
+    pub(crate) fn charge_refusal(&self) -> Duration {
+        self.admission.run_queue.charge_refusal(self.seams.clock.now())
+    }
+
     /// Refuses a request whose turn does not come within `patience`. The future is boxed, because few requests need it.
     pub(crate) fn wait_for_processor<'a>(
         &'a self,
@@ -105,7 +110,7 @@ impl<N: Nodes> Entrance<N> {
         excess: Excess,
     ) -> BoxFuture<'a, Result<Turn, Problem>> {
         let turn = self.wait_for_turn(&parts.method, parts.uri.path(), patience, excess);
-        Box::pin(turn.inspect_err(|_| http_port::let_connection_rest(&parts.extensions)))
+        Box::pin(turn.inspect_err(|_| http_port::let_connection_rest(&parts.extensions, self.charge_refusal())))
     }
 
     /// Like [`Self::wait_for_processor`], for work that is no HTTP request.
@@ -202,6 +207,19 @@ impl<N: Nodes> Entrance<N> {
             _pages: pages,
             _permits: None,
         })
+    }
+
+    /// Refuses a batch that [`Self::admit_batch`] would refuse at once. That spares the work of parsing it.
+    pub(crate) fn check_batch(
+        &self,
+        class: Class<'_>,
+        family: Option<&EntityKey>,
+        caller: &Principal,
+        items: usize,
+    ) -> Result<(), Problem> {
+        let (at_shard, arrival) = self.arrive(class, family, caller);
+        let checked = self.admission.check_batch(at_shard, arrival, items);
+        checked.map_err(|refused| self.refuse_excess(refused, class, family))
     }
 
     /// Waits for the turn of a batch that can run this many `items` at once.

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -13,10 +13,14 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 
+use super::liveness::Liveness;
 use super::lobby::Starting;
 use super::resets::Resets;
 use crate::seam::{BootInstant, Clock, Seams, Spawner};
 
+/// An HTTP/2 client is gone if it does not answer a ping for this long, or leaves the connection idle but open for this long
+/// after a GOAWAY.
+pub(super) const PONG_MAX: Duration = Duration::from_secs(20);
 /// Maximum size of a piece of a body that is passed on at once. So at most this much per stream waits out of sight, and the
 /// rest waits here, where it is noticed.
 const PIECE_BYTES_MAX: usize = 16 * 1024;
@@ -30,6 +34,8 @@ pub(super) struct Activity {
     pub(super) spawner: Spawner,
     state: Mutex<State>,
     wishes_to_rest: AtomicBool,
+    /// The [`BootInstant`] before which nothing is read, or 0.
+    paused_until: AtomicU64,
     pub(super) resets: Resets,
 }
 
@@ -40,7 +46,7 @@ pub(super) struct Timeouts {
     pub(super) header: Duration,
     /// Between two requests.
     pub(super) idle: Duration,
-    /// For the client to read a piece of a response.
+    /// For the client to read a piece of any response. Responses share the connection, so each may wait this long for each of them.
     pub(super) stall: Duration,
 }
 
@@ -50,6 +56,11 @@ struct State {
     begun: u64,
     /// Requests in progress by number, with the time since which a piece of the response has waited for the client.
     requests: BTreeMap<u64, Option<BootInstant>>,
+    /// The most responses that have waited at once, since none did.
+    waiting_most: u32,
+    /// When a piece of any response has last been passed on.
+    moved_at: BootInstant,
+    liveness: Liveness,
     /// End of the last request, or start of the connection.
     idle_since: BootInstant,
     /// Arrival of the first byte of an HTTP/1.1 request whose head is not complete yet.
@@ -64,7 +75,7 @@ struct State {
 pub(super) enum Over {
     /// There was no request for too long.
     Idle,
-    /// The client took too long to send a head, or to read a response.
+    /// The client took too long to send a head, to read a response, or to answer a ping.
     Stalled,
 }
 
@@ -94,14 +105,17 @@ impl Activity {
         let state = State {
             begun: 0,
             requests: BTreeMap::new(),
+            waiting_most: 0,
+            moved_at: idle_since,
+            liveness: Liveness::new(idle_since),
             idle_since,
             head_since: None,
             is_http2: false,
             starting: None,
         };
         let (clock, spawner) = (seams.clock.clone(), seams.spawner);
-        let (wishes_to_rest, resets) = Default::default();
-        Arc::new(Self { clock, spawner, state: Mutex::new(state), wishes_to_rest, resets })
+        let (wishes_to_rest, paused_until, resets) = Default::default();
+        Arc::new(Self { clock, spawner, state: Mutex::new(state), wishes_to_rest, paused_until, resets })
     }
 
     pub(super) fn hold_until_first_end(&self, starting: Starting) {
@@ -114,9 +128,35 @@ impl Activity {
         state.is_http2 |= state.begun == 0 && bytes.starts_with(HTTP2_PREFACE_START);
         if state.is_http2 {
             self.resets.count_read(bytes.len());
+            state.liveness.note_read(self.clock.now());
         } else if !bytes.is_empty() && state.requests.is_empty() && state.head_since.is_none() {
             state.head_since = Some(self.clock.now());
         }
+    }
+
+    /// Notes bytes that are on their way to the client.
+    pub(super) fn note_written(&self, bytes: usize) {
+        let mut state = self.state.lock();
+        if state.is_http2 {
+            state.liveness.note_written(bytes, self.clock.now());
+        }
+    }
+
+    /// The time that a slow HTTP/2 client may still need for what it has been sent.
+    pub(super) fn unread_time(&self) -> Duration {
+        self.state.lock().liveness.silent_from().since(self.clock.now())
+    }
+
+    pub(super) fn pause_reading(&self, pause: Duration) {
+        if !pause.is_zero() {
+            self.paused_until.fetch_max((self.clock.now() + pause).0, Ordering::Relaxed);
+        }
+    }
+
+    /// The rest of a pause in reading, if one was asked for since the last call.
+    pub(super) fn take_pause(&self) -> Option<Duration> {
+        let is_asked = self.paused_until.load(Ordering::Relaxed) > 0;
+        is_asked.then(|| BootInstant(self.paused_until.swap(0, Ordering::Relaxed)).since(self.clock.now()))
     }
 
     pub(super) fn begin(self: &Arc<Self>, is_http2: bool) -> Running {
@@ -167,7 +207,7 @@ impl Activity {
 
     /// Time until the next check is due.
     fn look(&self, timeouts: Timeouts) -> Result<Duration, Over> {
-        let (now, state) = (self.clock.now(), self.state.lock());
+        let (now, mut state) = (self.clock.now(), self.state.lock());
         let left =
             |since: BootInstant, most: Duration| most.checked_sub(now.since(since)).filter(|left| !left.is_zero());
 
@@ -180,8 +220,16 @@ impl Activity {
         } else if state.requests.is_empty() {
             pause = pause.min(left(state.idle_since, timeouts.idle).ok_or(Over::Idle)?);
         }
-        for since in state.requests.values().flatten() {
-            pause = pause.min(left(*since, timeouts.stall).ok_or(Over::Stalled)?);
+        if state.is_http2 {
+            // The library sends its ping after the time for a header.
+            pause = pause.min(left(state.liveness.silent_from(), timeouts.header + PONG_MAX).ok_or(Over::Stalled)?);
+        }
+
+        let waiting = state.requests.values().flatten().count() as u32;
+        state.waiting_most = if waiting == 0 { 0 } else { waiting.max(state.waiting_most) };
+        if let Some(oldest) = state.requests.values().flatten().min() {
+            pause = pause.min(left(state.moved_at, timeouts.stall).ok_or(Over::Stalled)?);
+            pause = pause.min(left(*oldest, timeouts.stall * state.waiting_most).ok_or(Over::Stalled)?);
         }
         Ok(pause)
     }
@@ -189,7 +237,9 @@ impl Activity {
     /// Records whether a piece of this response waits for the client.
     fn set_waiting(&self, number: u64, waits: bool) {
         let since = waits.then(|| self.clock.now());
-        if let Some(request) = self.state.lock().requests.get_mut(&number) {
+        let mut state = self.state.lock();
+        state.moved_at = since.unwrap_or(state.moved_at);
+        if let Some(request) = state.requests.get_mut(&number) {
             *request = since;
         }
     }
@@ -284,7 +334,7 @@ mod tests {
     async fn a_connection_is_idle_once_the_last_request_has_long_ended() {
         let seams = Seams::simulated(1);
         let (activity, started) = (Activity::new(&seams), seams.clock.now());
-        let (first, second) = (activity.begin(true), activity.begin(true));
+        let (first, second) = (activity.begin(false), activity.begin(false));
         assert!(activity.has_begun());
         let working = async {
             seams.spawner.sleep(Duration::from_secs(100)).await;
@@ -310,20 +360,21 @@ mod tests {
     async fn a_stalled_response_is_noticed_beside_active_ones() {
         let seams = Seams::simulated(1);
         let activity = Activity::new(&seams);
-        let body = Full::new(Bytes::from(vec![7; 3 * PIECE_BYTES_MAX]));
+        drop(activity.begin(true));
+        activity.note_written(1 << 20);
+        let body = Full::new(Bytes::from(vec![7; 8 * PIECE_BYTES_MAX]));
         let (mut taken, mut left) =
             (activity.begin(true).answer(body.clone(), true), activity.begin(true).answer(body, true));
         left.frame().await.unwrap().unwrap();
         let taking = async {
-            for _ in 0..3 {
+            for _ in 0..8 {
                 taken.frame().await.unwrap().unwrap();
                 seams.spawner.sleep(STALL / 2).await;
             }
         };
         let started = seams.clock.now();
-        let (over, ()) = tokio::join!(activity.over(TIMEOUTS), taking);
-        assert_eq!(over, Over::Stalled);
-        assert!(seams.clock.now().since(started) < STALL * 2);
+        let noticed = async { (activity.over(TIMEOUTS).await, seams.clock.now().since(started).as_secs()) };
+        assert_eq!(tokio::join!(noticed, taking).0, (Over::Stalled, 2 * STALL.as_secs()));
     }
 
     #[tokio::test(start_paused = true)]
@@ -345,6 +396,7 @@ mod tests {
         let activity = Activity::new(&seams);
         let mut answer = activity.begin(true).answer(Unfinished(Some(Bytes::from_static(b"x"))), true);
         answer.frame().await.unwrap().unwrap();
+        activity.note_written(1 << 20);
         let asked_for_more = seams.spawner.timeout(Duration::from_secs(1), answer.frame()).await;
         assert!(asked_for_more.is_none());
         assert!(seams.spawner.timeout(STALL * 3, activity.over(TIMEOUTS)).await.is_none());

@@ -10,15 +10,12 @@ use hyper_util::server::graceful::GracefulConnection;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::activity::{Activity, Over, Timeouts};
+use super::activity::{Activity, Over, PONG_MAX, Timeouts};
 use super::resets::Verdict;
 use super::resting::Resting;
 use crate::net::seldom::Seldom;
 use crate::seam::Spawner;
 
-/// An HTTP/2 client is gone if it does not answer a ping for this long, or leaves the connection idle but open for this long
-/// after a GOAWAY.
-pub(super) const PONG_MAX: Duration = Duration::from_secs(20);
 /// Time between two looks at an HTTP/1.1 connection while the port leaves.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -66,7 +63,7 @@ impl Carrier {
         // HTTP/2 sends a GOAWAY, and accepts the requests that cross it. HTTP/1.1 closes the connection as soon as it is idle.
         connection.as_mut().graceful_shutdown();
         let patience = async {
-            spawner.sleep(PONG_MAX).await;
+            spawner.sleep(activity.unread_time() + PONG_MAX).await;
             activity.over(Timeouts { idle: PONG_MAX, ..timeouts }).await
         };
         tokio::select! {

@@ -11,6 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::activity::Activity;
@@ -71,19 +73,39 @@ impl Lines {
     }
 }
 
-/// A stream whose incoming bytes are scanned, and reported to the connection's [`Activity`].
+/// A stream whose incoming bytes are scanned. It reports its traffic to the connection's [`Activity`], which may pause its reading.
 pub(super) struct Watched {
     stream: Stream,
     lines: Lines,
     is_ambiguous: IsAmbiguous,
     activity: Arc<Activity>,
+    pause: Option<BoxFuture<'static, ()>>,
     /// Set while the client of HTTP/2 has yet to follow our shutdown.
     lingering: Option<Lingering>,
 }
 
 impl Watched {
     pub(super) fn new(stream: Stream, is_ambiguous: IsAmbiguous, activity: Arc<Activity>) -> Self {
-        Self { stream, lines: Lines::default(), is_ambiguous, activity, lingering: None }
+        Self { stream, lines: Lines::default(), is_ambiguous, activity, pause: None, lingering: None }
+    }
+
+    /// Ready once reading may go on.
+    fn poll_pause(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if let Some(pause) = self.activity.take_pause() {
+            self.pause = Some(self.activity.spawner.sleep(pause).boxed());
+        }
+        if let Some(pause) = &mut self.pause {
+            std::task::ready!(pause.poll_unpin(context));
+            self.pause = None;
+        }
+        Poll::Ready(())
+    }
+
+    fn count(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        if let Poll::Ready(Ok(bytes)) = written {
+            self.activity.note_written(bytes);
+        }
+        written
     }
 }
 
@@ -93,6 +115,7 @@ impl AsyncRead for Watched {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        std::task::ready!(self.poll_pause(context));
         if !self.activity.resets.may_read() {
             context.waker().wake_by_ref();
             return Poll::Pending;
@@ -111,7 +134,8 @@ impl AsyncRead for Watched {
 
 impl AsyncWrite for Watched {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+        let written = Pin::new(&mut self.stream).poll_write(context, bytes);
+        self.count(written)
     }
 
     fn poll_write_vectored(
@@ -119,7 +143,8 @@ impl AsyncWrite for Watched {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+        let written = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
+        self.count(written)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::answers::Answers;
 use super::items::{self, Chain, Items};
+use super::subject::Subject;
 use super::{ITEMS_MAX, Sort};
 use crate::api::enclosed;
 use crate::api::path::Resource;
@@ -19,6 +20,7 @@ use crate::operations::problem::Problem;
 /// Parses a body as a batch of each sort. Its refusal is JSON, and so is a response with a refusal for each item.
 pub fn batch(data: &[u8]) {
     let (text, prefix) = (Bytes::copy_from_slice(data), Prefix::parse("/berth"));
+    assert!(Subject::guess(data).chains <= data.len());
     for sort in [Sort::Reads, Sort::Commands] {
         let response = match items::parse(sort, &text, prefix.as_ref()) {
             Err(problem) => problem.into_response("", 0),

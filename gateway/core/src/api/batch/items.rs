@@ -25,7 +25,7 @@ use crate::metrics::Route;
 use crate::operations::header::BERTH_SESSION;
 use crate::operations::problem::Problem;
 
-const ENTITIES: &str = "/v1/entities/";
+pub(super) const ENTITIES: &str = "/v1/entities/";
 
 /// One request of a batch, still without its caller.
 #[derive(Debug)]
@@ -89,24 +89,6 @@ pub(super) fn parse(sort: Sort, text: &Bytes, prefix: Option<&Prefix>) -> Result
         }
     }
     Ok(Items { chains, is_ordered })
-}
-
-/// The kind of a batch's first item, and that entity if the last chain is in its family too. Batches take turns by these.
-pub(super) fn subject(chains: &[Chain]) -> (String, Option<EntityKey>) {
-    let [first, last] =
-        [chains.first(), chains.last()].map(|chain| Resource::parse(chain?.first()?.request.uri().path()).ok());
-
-    match first {
-        Some(Resource::Entity(key) | Resource::Command(key, _)) => {
-            let is_one_family = matches!(
-                last,
-                Some(Resource::Entity(other) | Resource::Command(other, _)) if other.hash64() == key.hash64()
-            );
-            (key.kind().to_owned(), is_one_family.then_some(key))
-        }
-        Some(Resource::Listing(kind)) => (kind.to_string(), None),
-        _ => (String::new(), None),
-    }
 }
 
 fn open(json: &RawValue, text: &Bytes, prefix: Option<&Prefix>) -> Result<Request<Full<Bytes>>, Problem> {

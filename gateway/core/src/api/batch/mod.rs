@@ -9,6 +9,7 @@ mod answers;
 #[cfg(any(test, fuzzing))]
 pub(super) mod fuzz;
 mod items;
+mod subject;
 
 use std::sync::OnceLock;
 use std::vec::IntoIter;
@@ -31,6 +32,7 @@ use serde_json::Value;
 
 use self::answers::Answers;
 use self::items::{Chain, Item, Items};
+use self::subject::Subject;
 use super::prefer::{PREFER, Preferences, TimeLeft};
 use super::prefix::Prefix;
 use super::socket::Ticket;
@@ -91,13 +93,17 @@ impl<N: Nodes> Api<N> {
 
         let _place = operations.entrance.admission.enter_batch().map_err(|limit| operations.entrance.refuse(limit))?;
         let text = operations.receive(body, BYTES_MAX, time).await.map_err(with_own_limit)?;
+        let gate_sort = if sort == Sort::Reads { admission::Sort::ReadBatches } else { admission::Sort::WriteBatches };
+        let guess = Subject::guess(&text);
+        let class = Class::new(gate_sort, &guess.kind);
+        operations.entrance.check_batch(class, guess.family.as_ref(), principal, guess.chains)?;
+
         let prefix = parts.extensions.get::<Prefix>();
         let Items { chains, is_ordered } = items::parse(sort, &body::without_mark(&text)?, prefix)?;
-
-        let sort = if sort == Sort::Reads { admission::Sort::ReadBatches } else { admission::Sort::WriteBatches };
-        let ((kind, family), deadline) = (items::subject(&chains), began + time);
-        let class = Class::new(sort, &kind);
-        let slot = operations.entrance.admit_batch(class, family.as_ref(), principal, chains.len(), deadline).await?;
+        let Subject { kind, family, chains: count } = Subject::of(&chains);
+        let class = Class::new(gate_sort, &kind);
+        let deadline = began + time;
+        let slot = operations.entrance.admit_batch(class, family.as_ref(), principal, count, deadline).await?;
 
         let now = operations.seams.clock.now();
         let batch = Batch {

@@ -53,6 +53,8 @@ pub(super) struct Requests<N> {
     /// A cancelled request yields `None`.
     running: FuturesUnordered<BoxFuture<'static, Option<Event>>>,
     is_leaving: bool,
+    /// Runs while the gateway has no time for further refusals.
+    pause: Option<BoxFuture<'static, ()>>,
     /// True if the client has asked for a queue per family.
     pub(super) orders_families: bool,
 }
@@ -115,6 +117,7 @@ impl<N: Nodes> Requests<N> {
             flights: Flights::default(),
             running: FuturesUnordered::new(),
             is_leaving: false,
+            pause: None,
             orders_families: false,
         }
     }
@@ -136,6 +139,12 @@ impl<N: Nodes> Requests<N> {
         &self.flights
     }
 
+    /// Ready if the socket's next message may be read.
+    pub(super) fn poll_pause(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        self.pause.take_if(|pause| pause.poll_unpin(context).is_ready());
+        if self.pause.is_some() { Poll::Pending } else { Poll::Ready(()) }
+    }
+
     /// Starts, queues or refuses a request. `text` is its whole message.
     pub(super) fn arrive(&mut self, id: Id, asked: message::Request<'_>, text: &Bytes, outlets: &mut Outlets<'_, N>) {
         if self.is_leaving {
@@ -146,6 +155,10 @@ impl<N: Nodes> Requests<N> {
         let Admitted { request, permit, hold } = match self.admit(&asked, text, &effect, outlets.caller) {
             Ok(admitted) => admitted,
             Err(problem) => {
+                let operations = &self.api.operations;
+                let pause = operations.entrance.charge_refusal();
+                self.pause = (!pause.is_zero()).then(|| operations.seams.spawner.sleep(pause).boxed());
+
                 self.refuse(id, envelope::path_of(&asked), problem, outlets.wire);
                 if let Some(queue) = &queue {
                     self.queues.push_refused(queue);

@@ -270,7 +270,7 @@ impl<'a, N: Nodes> Session<'a, N> {
             return Ok(true);
         }
         // A client that does not read its answers can ask for no more.
-        if self.wire.is_congested() {
+        if self.wire.is_congested() || self.requests.poll_pause(context).is_pending() {
             return Ok(false);
         }
         match self.wire.poll_receive(context)? {

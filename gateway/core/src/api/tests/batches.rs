@@ -135,6 +135,26 @@ async fn batches_leave_half_of_the_permits_to_others() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_refused_batch_is_not_parsed() {
+    let api = api_with(400, Box::new(content));
+    *api.operations.forward.nodes().takes.lock() = Duration::from_millis(900);
+    let broken = json!({ "requests": [add("a"), add("b")] }).to_string() + "}";
+    assert_eq!(ask(&api, "POST", COMMANDS, &[], &broken).await.status, 400);
+
+    let flood = futures_util::future::join_all((0..60).map(|_| send(&api, COMMANDS, &[], (0..100).map(add).collect())));
+    let late = async {
+        api.operations.seams.spawner.sleep(Duration::from_millis(100)).await;
+        ask(&api, "POST", COMMANDS, &[], &broken).await
+    };
+    let (_, refused) = tokio::join!(flood, late);
+    assert!(
+        refused.status == 429 && refused.json()["detail"].as_str().unwrap().contains("counter"),
+        "{}",
+        refused.json()
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn one_session_token_covers_all_items() {
     let api = roomy();
     let before = Token::single(CLUSTER, ShardId(99), SEEN).encode();

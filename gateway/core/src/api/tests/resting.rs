@@ -5,9 +5,12 @@ use std::sync::atomic::AtomicI64;
 use berth_shared::net::http_port;
 use berth_testkit_base::http as client;
 use futures_util::future::join_all;
+use futures_util::{SinkExt, StreamExt};
 use http::Method;
 use hyper::body::Incoming;
 use tokio::sync::watch;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 
 use super::*;
 use crate::admission::Excess;
@@ -25,24 +28,33 @@ type Sender = hyper::client::conn::http2::SendRequest<Full<Bytes>>;
 /// A gateway that refuses [`LISTING`] and [`GET`] at once, because their queues are old.
 struct Saturated {
     seams: Seams,
+    operations: Arc<Operations<Scripted>>,
     _port: http_port::Handle,
 }
 
 impl Saturated {
     async fn start() -> Self {
-        let api = Arc::new(api_of(4096, Vec::new(), Box::new(|_, question, n| content(question, n))));
-        let (operations, seams) = (api.operations.clone(), api.operations.seams.clone());
-        operations.entrance.admission.run_queue.pretend_standstill();
+        let gateway = Self::before_load().await;
+        gateway.saturate().await;
+        gateway
+    }
+
+    async fn saturate(&self) {
+        self.operations.entrance.admission.run_queue.pretend_standstill();
         for (method, path) in (0..100).flat_map(|_| [(Method::GET, LISTING), (Method::POST, GET)]) {
-            let operations = operations.clone();
-            seams.spawner.spawn(async move {
+            let operations = self.operations.clone();
+            self.seams.spawner.spawn(async move {
                 operations.entrance.wait_for_turn(&method, path, Duration::from_hours(1), Excess::Held).await.is_ok()
             });
         }
-        seams.spawner.sleep(Duration::from_secs(2)).await;
+        self.seams.spawner.sleep(Duration::from_secs(2)).await;
+    }
 
+    async fn before_load() -> Self {
+        let api = Arc::new(api_of(4096, Vec::new(), Box::new(|_, question, n| content(question, n))));
+        let (operations, seams) = (api.operations.clone(), api.operations.seams.clone());
         let readiness = Readiness::new(operations.guard.clone(), watch::channel(Routing::Possible).1, false);
-        let grpc = Arc::new(Grpc::new(operations, readiness).unwrap());
+        let grpc = Arc::new(Grpc::new(operations.clone(), readiness).unwrap());
         let answer = move |request: Request<Incoming>| {
             let (api, grpc) = (api.clone(), grpc.clone());
             async move {
@@ -55,7 +67,7 @@ impl Saturated {
 
         let minute = Duration::from_mins(1);
         let config = http_port::Config {
-            connections_max: 16,
+            connections_max: 64,
             header_timeout: minute,
             stall_timeout: minute,
             drain_timeout: Duration::ZERO,
@@ -63,7 +75,7 @@ impl Saturated {
         };
         let listener = seams.network.listen(ADDRESS).await.unwrap();
         let port = http_port::serve(listener, config, &seams, Arc::<AtomicI64>::default(), answer).unwrap();
-        Self { seams, _port: port }
+        Self { seams, operations, _port: port }
     }
 
     async fn connect(&self) -> Sender {
@@ -123,4 +135,68 @@ async fn only_a_refusal_over_http2_causes_a_rest() {
         assert_eq!(plain.get(LISTING).await.status, 429);
     }
     assert_eq!(gateway.now(), began);
+}
+
+#[tokio::test(start_paused = true)]
+async fn refusals_beyond_the_budget_slow_their_connections() {
+    const REFUSALS: usize = 2000;
+    let gateway = Saturated::start().await;
+    // The budget is a thousand a second, and half of that at once.
+    let assert_paced = |began: BootInstant, protocol: &str| {
+        let took = gateway.now().since(began);
+        assert!(took > Duration::from_millis(1200) && took < Duration::from_secs(4), "{protocol}: {took:?}");
+    };
+
+    for (method, path) in [("GET", LISTING), ("POST", GET)] {
+        let sender = gateway.connect().await;
+        let began = gateway.now();
+        let insist = async |_| {
+            for _ in 0..REFUSALS / 100 {
+                assert!(gateway.ask(&sender, method, path).await.0);
+            }
+        };
+        join_all((0..100).map(insist)).await;
+        assert_paced(began, path);
+    }
+
+    let mut plain = client::Connection::open(&gateway.seams, ADDRESS).await;
+    gateway.seams.spawner.sleep(Duration::from_secs(1)).await;
+    let began = gateway.now();
+    for _ in 0..REFUSALS {
+        assert_eq!(plain.get(LISTING).await.status, 429);
+    }
+    assert_paced(began, "HTTP/1.1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn refusals_beyond_the_budget_slow_their_sockets() {
+    const SOCKETS: usize = 30;
+    const REFUSALS: usize = 100;
+    let gateway = Saturated::before_load().await;
+    let open = async |_| {
+        let mut request = "ws://localhost/v1/socket".into_client_request().unwrap();
+        request.headers_mut().insert("sec-websocket-protocol", HeaderValue::from_static("berth.1"));
+        let stream = gateway.seams.network.connect(ADDRESS).await.unwrap();
+        let (mut socket, _) = Box::pin(tokio_tungstenite::client_async(request, stream)).await.unwrap();
+        socket.send(Message::text(r#"{"auth":null}"#)).await.unwrap();
+        socket.next().await.unwrap().unwrap();
+        socket
+    };
+    let sockets = join_all((0..SOCKETS).map(open)).await;
+    gateway.saturate().await;
+
+    let began = gateway.now();
+    let insisting = sockets.into_iter().map(async |mut socket| {
+        for id in 0..REFUSALS {
+            let request = json!({ "id": id, "method": "GET", "path": LISTING });
+            socket.send(Message::text(request.to_string())).await.unwrap();
+        }
+        let is_refusal =
+            |message: &Result<Message, _>| std::future::ready(format!("{message:?}").contains("overloaded"));
+        assert_eq!(socket.filter(is_refusal).take(REFUSALS).count().await, REFUSALS);
+    });
+    join_all(insisting).await;
+
+    let took = gateway.now().since(began);
+    assert!(took > Duration::from_secs(2) && took < Duration::from_secs(20), "{took:?}");
 }
