@@ -317,6 +317,12 @@ impl Slot {
         }
     }
 
+    /// The request's own part of the time that it `took`, if it has waited for all that were running when it began.
+    pub(crate) fn cost(&self, took: Duration) -> Duration {
+        let Place::Running(grant) = self.place else { return took };
+        took / (grant.others as u32 + 1)
+    }
+
     /// Notes that the client has left, although the node may work on its request from `began` to `until`.
     pub(crate) fn abandon(&self, began: BootInstant, until: BootInstant) {
         if let Place::Running(grant) = self.place

@@ -207,7 +207,17 @@ impl Admission {
 
     /// Brings a command to the gate of its family.
     pub(crate) fn join_family(&self, arrival: Arrival, round_trip: RoundTrip) -> Result<Slot, Refused> {
-        self.families.join(arrival, round_trip, self.reserve_left())
+        self.join_family_at_cost(arrival, None, round_trip)
+    }
+
+    /// Likewise, for a command whose [cost](Slot::cost) may be known.
+    pub(crate) fn join_family_at_cost(
+        &self,
+        arrival: Arrival,
+        cost: Option<Duration>,
+        round_trip: RoundTrip,
+    ) -> Result<Slot, Refused> {
+        self.families.join(arrival, cost, round_trip, self.reserve_left())
     }
 
     /// Brings a request for one entity to the gate of its class at a node, which owns this many `shards`.

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use berth_shared::auth::{Principal, Role, Target};
+use berth_shared::entity_permits::EntityPermit;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::protocol::tags::Tag;
+use berth_shared::seam::BootInstant;
 use http::header::{HeaderValue, LOCATION};
 use http::request::Parts;
 use http::{Response, StatusCode};
@@ -16,6 +18,7 @@ use super::socket::Ticket;
 use super::{Api, Body, accept, answer, condition, header, path, query_string};
 use crate::admission::Access;
 use crate::extension::{EarlierKey, Targets};
+use crate::forward::chain::Place;
 use crate::forward::{Action, Command};
 use crate::nodes::Nodes;
 use crate::operations::body::{BODY_BYTES_MAX, RequestBody};
@@ -98,20 +101,14 @@ impl<N: Nodes> Api<N> {
         let operations = &self.operations;
         let ticket = parts.extensions.get::<Ticket>();
         let place = ticket.and_then(Ticket::place);
-        let mut began = operations.seams.clock.now();
+        let (began, entity_permit) = self.begin(&addressed, place).await;
 
         // Everything that the head of the request decides comes first, so that a malformed request takes no permit.
         let sequence = operations::sequence::of(&parts.headers)?;
-        if is_forced {
-            guard::authorize_force(&operations.guard, principal, key, &guard::about(parts))?;
-        }
-        // The response to a deletion must not have a body, so any `Accept` will do.
-        if matches!(action, Action::Run(_)) {
-            accept::check_json(&parts.headers)?;
-        }
+        self.check_action(&addressed, parts, principal)?;
         let preferences = Preferences::of_request(parts);
         // The deadline counts from the request's headers, and not from the end of its body.
-        let left = |began| preferences.deadline().saturating_sub(operations.seams.clock.now().since(began));
+        let left = || preferences.deadline().saturating_sub(operations.seams.clock.now().since(began));
         let precondition = condition::precondition(&parts.headers)?;
         let session = header::session(&parts.headers)?;
         let clients_key = header::idempotency_key(&parts.headers)?;
@@ -124,20 +121,10 @@ impl<N: Nodes> Api<N> {
         let body = operations.receive(body, BODY_BYTES_MAX, preferences.deadline()).await?;
         let body = operations::arguments(action, body)?;
 
-        // A command of a chain goes on before its turn only if its entity has room, and no wait needs its deadline.
-        let mut entity_permit = None;
-        if let Some(place) = place.filter(|place| !place.has_turn()) {
-            entity_permit = operations.entrance.admission.enter_entity(key, Access::Command).ok();
-            if entity_permit.is_none() || !until.is_empty() {
-                Box::pin(place.turn()).await;
-                began = place.start_of_deadline(began, operations.seams.clock.now());
-            }
-        }
-
         // The wait is boxed here and below, or the future of every command would have room for it.
         let wait = match until.is_empty() {
             true => None,
-            false => Some(Box::new(Box::pin(operations.waits.prepare(key, until, principal, left(began))).await?)),
+            false => Some(Box::new(Box::pin(operations.waits.prepare(key, until, principal, left())).await?)),
         };
 
         let entity_permit = entity_permit.map_or_else(|| operations.entrance.admit_entity(key, Access::Command), Ok)?;
@@ -154,7 +141,7 @@ impl<N: Nodes> Api<N> {
             sequence,
             place,
             wants_state: (!preferences.minimal || wait.is_some()) && matches!(action, Action::Run(_)),
-            time: left(began),
+            time: left(),
             traceparent,
         };
 
@@ -164,7 +151,7 @@ impl<N: Nodes> Api<N> {
             Box::pin(targets.note(&operations.forward, &operations.limits, &command))
                 .await
                 .map_err(for_whole_request)?;
-            command.time = left(began);
+            command.time = left();
         }
 
         let result = match creation {
@@ -188,6 +175,30 @@ impl<N: Nodes> Api<N> {
         let tag = Tag { version: executed.version, history: executed.history };
         let tag = self.entity_tag(key, tag, executed.state.as_deref());
         Ok(response(&addressed, executed, tag, preferences.minimal, is_created, is_met))
+    }
+
+    fn check_action(&self, addressed: &Addressed<'_>, parts: &Parts, principal: &Principal) -> Result<(), Problem> {
+        if addressed.is_forced {
+            guard::authorize_force(&self.operations.guard, principal, addressed.key, &guard::about(parts))?;
+        }
+        // The response to a deletion must not have a body, so any `Accept` will do.
+        if matches!(addressed.action, Action::Run(_)) { accept::check_json(&parts.headers) } else { Ok(()) }
+    }
+
+    /// Lets a command of a chain go on before its turn, if its entity has room and no wait needs its deadline. Returns the time from
+    /// which that deadline counts, and the room.
+    async fn begin(&self, addressed: &Addressed<'_>, place: Option<&Place>) -> (BootInstant, Option<EntityPermit>) {
+        let clock = &self.operations.seams.clock;
+        let began = clock.now();
+        let Some(place) = place.filter(|place| !place.has_turn()) else { return (began, None) };
+        if addressed.until.is_empty()
+            && let Ok(permit) = self.operations.entrance.admission.enter_entity(addressed.key, Access::Command)
+        {
+            return (began, Some(permit));
+        }
+
+        Box::pin(place.turn()).await;
+        (place.start_of_deadline(began, clock.now()), None)
     }
 }
 

@@ -5,10 +5,12 @@
 //! [linked](berth_shared::protocol::link) to an attempt of that one. After a failure, no later command of the chain runs.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use berth_shared::ids::RequestId;
 use berth_shared::key::EntityKey;
 use berth_shared::seam::BootInstant;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// The rules of a chain.
@@ -25,6 +27,8 @@ pub(crate) struct Rules {
 pub(crate) struct Place {
     own: Arc<watch::Sender<Stage>>,
     previous: Option<watch::Receiver<Stage>>,
+    /// The whole chain shares it.
+    last_cost: Arc<Mutex<Option<Duration>>>,
     pub(crate) rules: Rules,
 }
 
@@ -55,12 +59,22 @@ enum Stage {
 impl Place {
     /// The first place of a new chain.
     pub(crate) fn first(rules: Rules) -> Self {
-        Self { own: Arc::new(watch::Sender::new(Stage::Unsent)), previous: None, rules }
+        Self { own: Arc::new(watch::Sender::new(Stage::Unsent)), previous: None, last_cost: Arc::default(), rules }
     }
 
     /// The place behind this one.
     pub(crate) fn next(&self) -> Self {
-        Self { previous: Some(self.own.subscribe()), ..Self::first(self.rules) }
+        let own = Arc::new(watch::Sender::new(Stage::Unsent));
+        Self { own, previous: Some(self.own.subscribe()), last_cost: self.last_cost.clone(), rules: self.rules }
+    }
+
+    /// The time that the chain's last answered command has taken from its shard.
+    pub(crate) fn last_cost(&self) -> Option<Duration> {
+        *self.last_cost.lock()
+    }
+
+    pub(crate) fn note_cost(&self, cost: Duration) {
+        *self.last_cost.lock() = Some(cost);
     }
 
     pub(crate) fn has_turn(&self) -> bool {

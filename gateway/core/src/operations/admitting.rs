@@ -135,9 +135,9 @@ impl<N: Nodes> Entrance<N> {
     }
 
     /// Brings a command to the gate of its family before its chain has got to it. The gate has admitted the chain's first command.
-    pub(super) fn join_family_early(&self, key: &EntityKey) -> Option<Slot> {
+    pub(super) fn join_family_early(&self, key: &EntityKey, cost: Option<Duration>) -> Option<Slot> {
         let arrival = Arrival { tenant: key.hash64(), now: self.seams.clock.now(), is_admitted: true };
-        self.admission.join_family(arrival, self.seams.round_trip.get()).ok()
+        self.admission.join_family_at_cost(arrival, cost, self.seams.round_trip.get()).ok()
     }
 
     /// Waits for a command's turn in its family, whose gate it may have `joined` already. Also returns the time that is left.

@@ -215,6 +215,9 @@ impl<N: Nodes> Commands<N> {
 
         let reply = self.limits.forward_within_limits(&self.forward, command, key, unsettled).await?;
         slot.observe(self.forward.outcome(sent_at, Some(0)));
+        if let Some(place) = command.place {
+            place.note_cost(slot.cost(self.forward.now().since(sent_at)));
+        }
         Ok(reply)
     }
 

@@ -52,7 +52,7 @@ impl HeadStart {
             if !attempts.await_new().await {
                 break;
             }
-            let Some(mut slot) = entrance.join_family_early(command.key) else { break };
+            let Some(mut slot) = entrance.join_family_early(command.key, place.last_cost()) else { break };
             select(pin!(slot.turn()), pin!(place.turn())).await;
             if place.has_turn() {
                 start.slot = Some(slot);
@@ -66,11 +66,12 @@ impl HeadStart {
 
             let Some(refusal) = result.as_ref().map_or_else(|code| Some(*code), obstacle) else {
                 slot.observe(forward.outcome(now, Some(0)));
+                place.note_cost(slot.cost(forward.now().since(now)));
                 start.reply = result.ok();
                 break;
             };
             place.note_unsent();
-            if matches!(refusal, Code::Overloaded | Code::NotFound) {
+            if !matches!(refusal, Code::InProgress | Code::Unavailable | Code::UnknownOutcome) {
                 break;
             }
         }
@@ -85,5 +86,7 @@ impl HeadStart {
 /// The code of a refusal that the command might not get in its turn.
 fn obstacle(reply: &Reply) -> Option<Code> {
     let Response::Refused(refusal) = reply.response() else { return None };
-    (matches!(refusal.code, Code::InProgress | Code::Overloaded) || reply.would_create()).then_some(refusal.code)
+    // A kind's failure comes in the command's turn too, although nothing is stored for it.
+    let is_outcome = refusal.seen.is_some() || refusal.code == Code::Internal;
+    (!is_outcome).then_some(refusal.code)
 }

@@ -462,6 +462,14 @@ impl Answer {
         self.send(Response::WrongOwner { owner: None });
     }
 
+    /// Tells the gateway to send a linked command again in its turn. This attempt has applied nothing.
+    pub(super) fn give_back(self) {
+        if let Some(report) = &self.report {
+            report.note_return();
+        }
+        self.refuse(Code::InProgress, "the previous command of its chain has not passed here");
+    }
+
     /// Refuses a command before any decision: it was not applied.
     pub fn refuse(self, code: Code, detail: &str) {
         self.refuse_at(code, detail, None, None);
@@ -488,6 +496,10 @@ impl Answer {
         seen: ReadPosition,
     ) {
         if let Some(link) = &self.link {
+            // The previous command may still change what its caller may see of an earlier outcome.
+            if replayed && !link.has_turn() {
+                return self.give_back();
+            }
             link.note_outcome(outcome.status);
         }
 

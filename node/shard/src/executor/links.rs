@@ -15,7 +15,6 @@ use tokio::sync::Notify;
 
 use berth_node_storage::record::Status;
 use berth_shared::ids::RequestId;
-use berth_shared::problem::Code;
 use berth_shared::protocol::link;
 
 use super::command::Command;
@@ -125,9 +124,14 @@ impl Link {
         }
     }
 
-    /// Notes an outcome that is applied. That of a repeated request may be known before the previous command has ended.
+    /// True if the previous command has passed.
+    pub(super) fn has_turn(&self) -> bool {
+        self.previous_stage() == Stage::Passed
+    }
+
+    /// Notes an outcome that is applied.
     pub(super) fn note_outcome(&self, status: Status) {
-        let has_passed = self.passes(status) && self.previous_stage() == Stage::Passed;
+        let has_passed = self.passes(status) && self.has_turn();
         self.set(if has_passed { Stage::Passed } else { Stage::Failed });
     }
 
@@ -207,10 +211,7 @@ impl Followers {
     /// Always returns `None`.
     fn hold_back(&mut self, command: Command, previous: Stage) -> Option<Command> {
         if previous == Stage::Failed {
-            if let Some(report) = command.answer.report() {
-                report.note_return();
-            }
-            command.answer.refuse(Code::InProgress, "the previous command of its chain has not passed here");
+            command.answer.give_back();
         } else {
             if let Some(link) = command.answer.link() {
                 link.set(Stage::Parked);

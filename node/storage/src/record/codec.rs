@@ -29,6 +29,8 @@ const LAYOUT_VERSION_OF_SPLIT: u8 = 7;
 const LAYOUT_VERSION_WITH_GROUPS: u8 = 8;
 /// Like version 8, and the batch is ordered.
 const LAYOUT_VERSION_ORDERED: u8 = 9;
+/// Ends an ordered batch. The checksum does not cover the layout version, which differs from 8 in a single bit.
+const ORDERED: u8 = 1;
 /// Values of the field that begins a record's agenda.
 const NO_AGENDA: u8 = 0;
 const AGENDA: u8 = 1;
@@ -131,6 +133,9 @@ pub(super) fn encode(fields: &Fields) -> Bytes {
         if has_groups {
             out.put_u8(u8::from(record.is_joined));
         }
+    }
+    if is_ordered {
+        out.put_u8(ORDERED);
     }
     seal(out)
 }
@@ -267,11 +272,15 @@ pub(super) fn decode(bytes: &Bytes) -> Result<Fields, Error> {
         }
         records.push(record);
     }
+
+    let is_ordered = version == LAYOUT_VERSION_ORDERED;
+    if is_ordered && array(&mut input, "its order")? != [ORDERED] {
+        return Err(Error::Field("its order"));
+    }
     if input.has_remaining() {
         Err(Error::TrailingBytes)
     } else {
         let keys = if version >= LAYOUT_VERSION_WITH_KEYS_ON_DISK { Keys::OnDisk } else { Keys::InMemory };
-        let is_ordered = version == LAYOUT_VERSION_ORDERED;
         Ok(Fields { decision_term, incarnation, gap, keys, is_ordered, records, split: None })
     }
 }
@@ -594,6 +603,7 @@ mod tests {
             sample_after_gap(),
             sample_with_keys_on_disk(),
             sample_with_group(),
+            Batch::ordered(7, None, sample()),
         ]) {
             let bytes = batch.bytes().to_vec();
             for bit in 0..bytes.len() * 8 {

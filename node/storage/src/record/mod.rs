@@ -11,6 +11,7 @@
 //! | 8 + 8 | start and end of a [`Gap`], both 0 without one; from version 5 on |
 //! | 4 | number of records |
 //! | … | the records |
+//! | 1 | always 1; only in version 9 |
 //!
 //! Layout version 7 is a [`Split`]. It has no records, and these fields follow the decision term:
 //!

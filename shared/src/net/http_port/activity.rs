@@ -58,7 +58,7 @@ struct State {
     requests: BTreeMap<u64, Option<BootInstant>>,
     /// The most responses that have waited at once, since none did.
     waiting_most: u32,
-    /// When a piece of any response has last been passed on.
+    /// When any response has last passed on a piece, or has ended.
     moved_at: BootInstant,
     liveness: Liveness,
     /// End of the last request, or start of the connection.
@@ -265,7 +265,9 @@ impl Drop for Running {
 
         let now = self.activity.clock.now();
         let mut state = self.activity.state.lock();
-        state.requests.remove(&self.number);
+        if state.requests.remove(&self.number).flatten().is_some() {
+            state.moved_at = now;
+        }
         (state.idle_since, state.starting) = (now, None);
     }
 }

@@ -60,7 +60,7 @@ impl Saturated {
             async move {
                 match request.uri().path() {
                     GET => grpc.refuse_early(&request).unwrap().map(axum::body::Body::new),
-                    _ => api.answer(request).await.map(axum::body::Body::new),
+                    _ => api.answer_upgrade(request).await.map(axum::body::Body::new),
                 }
             }
         };
