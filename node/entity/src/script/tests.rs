@@ -125,6 +125,25 @@ fn stored_names_of_earlier_versions_stay_readable() {
     assert_eq!([shown(&content, 0), shown(&content, 1)], ["{}", r#"{"name":"b"}"#]);
 }
 
+#[test]
+fn stored_losses_of_rules_and_fields_stay_readable() {
+    let mut content: Value = serde_json::from_slice(include_bytes!("sample.json")).unwrap();
+    let kind = &mut content["manifest"]["kinds"]["box"];
+    kind["access"] = json!([]);
+    kind["hadRules"] = json!(true);
+    kind["lineage"] = json!({
+        "known": [], "wider": [], "defaults": {}, "mayMisfit": false, "wasMigrated": false, "hadOtherInitial": false,
+        "formerBodies": { "put": [["lines", null, "count"]] },
+    });
+    let deployment = Deployment::decode(&[&[1; 17][..], content.to_string().as_bytes()].concat()).unwrap();
+    assert_eq!(serde_json::from_slice::<Value>(&deployment.encode()[17..]).unwrap(), content);
+
+    let kind = &deployment.manifest.kinds["box"];
+    let path = vec![Some("lines".to_owned()), None, Some("count".to_owned())];
+    assert!(kind.has_had_rules());
+    assert_eq!(Vec::from_iter(kind.former_body_paths("put")), [&path]);
+}
+
 fn deployment(number: u64, source: &str) -> Deployment {
     let modules = [("a.js".to_owned(), source.to_owned())].into();
     Deployment { number, time_micros: number, modules, manifest: Manifest::default() }
