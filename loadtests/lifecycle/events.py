@@ -50,6 +50,13 @@ class DeleteParent(RemovalEvent):
         self.population.for_families(lambda family: family.remove(family.org, erases=False))
 
 
+class Expire(RemovalEvent):
+    """Lets each org expire, whatever its route."""
+
+    def apply(self) -> None:
+        self.population.for_families(lambda family: family.remove(family.org, erases=False, route="expiry"))
+
+
 class Undelete(DeleteParent):
     """Deletes each family, and brings it back."""
 
@@ -217,6 +224,7 @@ EVENTS: dict[str, type[Event]] = {
     "delete": Delete,
     "erase": Erase,
     "delete-parent": DeleteParent,
+    "expire": Expire,
     "recreate": Recreate,
     "undelete": Undelete,
     "forget": Forget,

@@ -9,7 +9,7 @@ from lifecycle.case import Case, Snapshot
 from lifecycle.world import Entity, World
 
 # The ways by which a deletion or an erasure arrives.
-Route = Literal["user", "server", "message", "run", "force"]
+Route = Literal["user", "server", "message", "run", "force", "expiry"]
 Life = Literal["exists", "deleted", "erased"]
 ACCEPTED = "accepted"
 # A column of the manual's table.
@@ -28,7 +28,7 @@ class Removal(NamedTuple):
 
     @property
     def is_command(self) -> bool:
-        """True if the entity's own decision removes it, and false for a DELETE."""
+        """True if the entity's own decision removes it, and false for a DELETE or an expiry."""
         return self.route in ("message", "run") or (self.route == "user" and self.erases)
 
 
@@ -40,6 +40,7 @@ class Family:
         self.lives: dict[Entity, Life] = {self.org: "erased", self.order: "erased"}
         # True if the deletion of the org has taken the order along.
         self.is_order_taken = False
+        self.has_expired = False
         self.things: list[Thing] = []
         self.numbers = itertools.count(1)
 
@@ -67,10 +68,10 @@ class Family:
             self.world.command(*self.order, "set", {})
             self.lives[self.order] = "exists"
 
-    def remove(self, entity: Entity, erases: bool, recreates: bool = False) -> None:
+    def remove(self, entity: Entity, erases: bool, recreates: bool = False, route: Route | None = None) -> None:
         """Deletes or erases the org or the order, and asserts that exactly the documented guards object."""
         if self.lives[entity] == "exists" or (self.lives[entity] == "deleted" and erases):
-            removal = Removal(entity, erases, self.route_to(entity))
+            removal = Removal(entity, erases, route or self.route_to(entity))
             if removal.route == "user" and entity == self.order and not self.member_has_rights:
                 assert self.send(removal, {}, []) != [ACCEPTED], f"Secrecy: a user could {removal.verb} {entity} without a rule"
                 removal = removal._replace(route="server")
@@ -112,6 +113,8 @@ class Family:
             world.command(*clerk, "send", {"messages": messages})
             world.wait(f"Work: {clerk} has its answers", lambda: len(world.state(*clerk)["answers"]) >= len(messages))
             return world.state(*clerk)["answers"]
+        if route == "expiry":
+            return [self.expire()]
         client = {"user": world.user("member"), "force": world.user("operator")}.get(route, world)
         if route == "run":
             command = entity.message(removal.verb, body) | {"ifExists": False}
@@ -122,9 +125,18 @@ class Family:
             status, answer = client.call("DELETE", entity.path + f"?erase={erases}&force={route == 'force'}".lower())
         return [ACCEPTED if status < 300 else answer.get("reason") or str(answer)]
 
+    def expire(self) -> str:
+        """Lets the org's time run out. If its expiry is held back, it gets its time back."""
+        self.world.command(*self.org, "set", {"until": int(self.world.now() * 1000) - 1000})
+        status, answer = self.world.call("POST", f"{self.org.path}/set", {"until": None})
+        if status == 200:
+            return "not-deletable"
+        return ACCEPTED if answer.get("reason") == "id-retired" else str(answer)
+
     def undelete(self) -> None:
         """Brings back a deleted org. Its order returns if it went with the org, and if its state can be migrated."""
-        if self.lives[self.org] != "deleted":
+        # An expired one would expire again.
+        if self.lives[self.org] != "deleted" or self.has_expired:
             return
         request = {"entity": str(self.org), "confirm": True}
         status, answer = self.world.admin("POST", "/v1/undelete", request)
@@ -143,6 +155,8 @@ class Family:
                     thing.suffered.add("deletion")
 
     def note_removal(self, removal: Removal) -> None:
+        if removal.entity == self.org:
+            self.has_expired = removal.route == "expiry"
         self.is_order_taken = removal.entity == self.org and not removal.erases and self.lives[self.order] == "exists"
         for entity in (removal.entity, self.order):
             self.lives[entity] = "erased" if removal.erases or self.lives[entity] == "erased" else "deleted"

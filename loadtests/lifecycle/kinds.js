@@ -83,12 +83,15 @@ function define(name, { state = {}, initial: own = {}, commands = {}, decide: fu
 
 const rightsOf = (who) => [allow.read(who), allow.delete(who), allow.run(["erase"], who)];
 
-/** What an order and an item need to make payments. `charging` says for each one whether it forbids a deletion. */
+/** What an order and an item need to make payments, and to ask others. `charging` says for each payment whether it forbids a deletion. */
 const payer = {
   state: { charging: t.record(t.boolean()) },
   initial: { charging: {} },
-  commands: { charged: t.object({ token: t.string(), lockedBefore: t.integer(), result: t.callResult() }) },
-  internal: ["charged"],
+  commands: {
+    charged: t.object({ token: t.string(), lockedBefore: t.integer(), result: t.callResult() }),
+    replied: t.object({ outcome: t.outcome() }),
+  },
+  internal: ["charged", "replied"],
   deletable: ({ charging, funds }) => !funds && !Object.values(charging).includes(true),
   decide: {
     pay: ({ charging }, { token, path, isGuarded, lockedBefore }) => ({
@@ -99,6 +102,10 @@ const payer = {
       const isDeclined = result === "unsent" || result.response?.status >= 400;
       if (!isDeclined) post(context, { token, lockedBefore });
       return note(state, token, { charging: without(state.charging, token) });
+    },
+    replied(state, _, { answer, now }) {
+      failBefore(answer.tag.failsBefore, now);
+      return note(state, answer.tag.token);
     },
   },
 };
@@ -111,7 +118,12 @@ function due({ timers }) {
   return all.sort((one, other) => one.at - other.at)[0] ?? null;
 }
 
-define("org", { state: { members: texts }, initial: { members: [] }, access: rightsOf({ in: "members" }) });
+define("org", {
+  state: { members: texts, until: t.nullable(t.integer()) },
+  initial: { members: [], until: null },
+  access: rightsOf({ in: "members" }),
+  expiresAt: ({ until }) => until,
+});
 
 define("org.ledger", {
   decide: {

@@ -1,4 +1,4 @@
-"""Each way to remove an entity, against each way to see one and against a pending call. The kinds are in TypeScript."""
+"""Each way to remove an entity, against each way to see one and against a pending call, answer or guard. The kinds are in TypeScript."""
 
 import re
 import subprocess
@@ -30,6 +30,7 @@ const part = (name, rest) =>
       open: t.object({ secret: t.string(), guarded: t.boolean() }),
       limit: nothing, use: nothing, pay: nothing, paid: t.object({ result: t.callResult() }), end: nothing, purge: nothing,
       read: nothing, query: nothing, run: nothing, soon: nothing, owe: nothing,
+      ask: nothing, told: t.object({ outcome: t.outcome() }),
     },
     events: { set: state, paid: nothing },
     decide: {
@@ -41,6 +42,8 @@ const part = (name, rest) =>
       pay: (old, _, { id }) => ({ ...set({ ...old, paying: true }),
         calls: [{ endpoint: "bank", path: "", body: { id }, answer: "paid" }] }),
       paid: () => ({ events: [{ type: "paid" }] }),
+      ask: (old) => ({ ...set({ ...old, paying: true }), messages: [{ kind: "note", id: "till", command: "fail", answer: "told" }] }),
+      told: () => ({ events: [{ type: "paid" }] }),
       end: () => ({ delete: true }),
       purge: () => ({ erase: true }),
       read: (_, __, { id, read }) => ({ reply: read("shop.shelf.item", `${id}/1/1`) }),
@@ -48,7 +51,7 @@ const part = (name, rest) =>
       run: (_, __, { id, tryRun }) => ({ reply: tryRun({ kind: "shop.shelf.item", id: `${id}/1/1`, command: "use" }) }),
     },
     evolve: { set: (_, data) => data, paid: (old) => ({ ...old, paying: false }) },
-    internal: ["paid"],
+    internal: ["paid", "told"],
     erasing: ["purge"],
     endpoints: ["bank"],
     deletable: ({ guarded, paying }) => !(guarded && paying),
@@ -167,6 +170,11 @@ class Family:
         return any(each["code"] == "results-dropped" and self.paths["item"] in each["text"] for each in findings)
 
 
+def outlasts_wait(removal: str, guarded: bool) -> bool:
+    """True if an entity that waits for a result or an answer survives this removal."""
+    return not removal.startswith("forced") and (guarded or not removal.endswith("erasure"))
+
+
 @pytest.fixture(scope="module")
 def bank():
     with Bank() as bank:
@@ -220,7 +228,7 @@ def test_results_arrive_or_are_reported(cluster, bank, removal, part):
         family.remove(removal, part)
 
     for guarded, family in families.items():
-        stays = not removal.startswith("forced") and (guarded or not removal.endswith("erasure"))
+        stays = outlasts_wait(removal, guarded)
         assert {family.shows_item(sight) for sight in SIGHTS} == {stays}
 
         bank.gates[family.item_id].set()
@@ -229,15 +237,37 @@ def test_results_arrive_or_are_reported(cluster, bank, removal, part):
         assert family.shows_item("read") == (stays and removal != "expiry")
 
 
+@pytest.mark.parametrize("part", ["item", "shelf"])
 @pytest.mark.parametrize("removal", REMOVALS)
-def test_only_force_skips_the_guard_of_a_child(cluster, removal):
-    family = Family(cluster, f"owing-{removal}", guarded=True)
+def test_removals_wait_for_answers(cluster, removal, part):
+    families = {guarded: Family(cluster, f"asking-{removal}-{part}-{guarded}", guarded) for guarded in (False, True)}
+    for family in families.values():
+        assert family.send("server", "POST", "{item}/ask").status == 200
+        family.remove(removal, part)
+
+    staying = [family for guarded, family in families.items() if outlasts_wait(removal, guarded)]
+    assert [family for family in families.values() if family.shows_item("read")] == staying
+
+    # The receiver always fails, so the answers come when an operator drops the messages.
+    node = Client(cluster.nodes[0].admin)
+    until("the messages are parked", lambda: node.get("/v1/agenda")["parkedCount"] == len(families))
+    until("they are dropped", lambda: node.send("DELETE", "/v1/agenda/parked/note:fail").status in (200, 404))
+    for family in staying:
+        until("the answer arrives", family.has_result, 30)
+        assert family.shows_item("read") == (removal != "expiry")
+
+
+@pytest.mark.parametrize("part", ["item", "shelf"])
+@pytest.mark.parametrize("removal", REMOVALS)
+def test_only_force_and_own_commands_skip_a_guard(cluster, removal, part):
+    family = Family(cluster, f"owing-{removal}-{part}", guarded=True)
     assert family.send("server", "POST", "{item}/owe").status == 200
-    family.remove(removal, "shelf")
-    assert {family.shows_item(sight) for sight in SIGHTS} == {not removal.startswith("forced")}
+    family.remove(removal, part)
+    skips = removal.startswith("forced") or (part == "item" and removal.startswith("own"))
+    assert {family.shows_item(sight) for sight in SIGHTS} == {not skips}
 
     family.send("server", "POST", "{item}/owe")
-    family.remove(removal, "shelf")
+    family.remove(removal, part)
     assert not family.shows_item("read")
 
 

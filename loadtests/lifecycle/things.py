@@ -295,10 +295,62 @@ class Funds(Thing):
             assert outcomes != [ACCEPTED], "Ownership: a user has deleted an entity of a removed kind"
 
 
-class Call(Thing):
+class Awaited(Thing):
+    """Work whose outcome `target` waits for."""
+
+    is_guarded = False
+
+    def objects_to(self, removal: Removal) -> bool:
+        return self.is_guarded or not removal.erases
+
+    def objects_without_code(self, removal: Removal) -> bool:
+        # The guard of a descendant can no longer allow an erasure.
+        return not removal.erases or removal.entity != self.target
+
+
+class Question(Awaited):
+    """A message that asks for an answer, and that its receiver cannot handle yet."""
+
+    row = "answers to its messages"
+
+    def arm(self) -> None:
+        self.ask({"failsBefore": self.world.due_millis()}, {})
+
+    def ask(self, body: dict[str, Any], tag: dict[str, Any]) -> None:
+        message = self.clerk.message("note", {"token": "<asked>", **body}, answer="replied", tag={"token": self.token, **tag})
+        self.world.command(*self.target, "send", {"messages": [message]})
+
+    def is_pending(self) -> bool:
+        return self.agenda_has(self.clerk, "parked", "note")
+
+
+class QuestionOfChild(Question):
+    is_late = False
+
+    def arm(self) -> None:
+        self.target = self.item
+        super().arm()
+
+
+class ParkedAnswer(Question):
+    """The answer has arrived, but the order cannot handle it yet."""
+
+    is_late = False
+
+    def arm(self) -> None:
+        self.ask({}, {"failsBefore": self.world.due_millis()})
+
+    def is_pending(self) -> bool:
+        return self.agenda_has(self.target, "parked", "replied")
+
+    def has_met_deletion(self) -> bool:
+        return not self.is_pending()
+
+
+class Call(Awaited):
     """A charge that the service has made, but not answered. Its result posts it to the ledger."""
 
-    row, path, is_guarded = "results of its calls", "/hold", False
+    row, path = "results of its calls", "/hold"
 
     def payer(self) -> Entity:
         return self.owner
@@ -314,13 +366,6 @@ class Call(Thing):
     def is_pending(self) -> bool:
         is_sent = self.world.are_calls_held or bool(self.world.service.keys[self.token])
         return is_sent and self.agenda_has(self.target, "calling", "charged")
-
-    def objects_to(self, removal: Removal) -> bool:
-        return self.is_guarded or not removal.erases
-
-    def objects_without_code(self, removal: Removal) -> bool:
-        # The guard of a descendant can no longer allow an erasure.
-        return not removal.erases or removal.entity != self.target
 
     def faults(self, snapshot: Snapshot) -> Iterator[str]:
         yield from super().faults(snapshot)
@@ -360,4 +405,5 @@ class ParkedResult(CallOfChild):
 YIELDING: list[type[Thing]] = [PostponedMessage, ParkedMessage, SentMessage, Timer, DistantTimer, RejectedTimer, Claim, Child, NewerFields]
 YIELDING += [Slot, QueryingMessage, QueryingTimer]
 OBJECTING: list[type[Thing]] = [Call, RefusedRepetition, GuardedCall, CallOfChild, ParkedResult, Funds, GuardedChild]
+OBJECTING += [Question, QuestionOfChild, ParkedAnswer]
 READ: list[type[Thing]] = [Content, Stream]

@@ -72,6 +72,8 @@ gates! {
     /// A unique time is claimed by its instant, and not by its spelling. Stored values are claimed again, also after
     /// each recovery.
     UNIQUE_INSTANTS = 24,
+    /// A message that asks for an answer has a row at its sender. An owner of the previous release would never remove that.
+    QUESTIONS = 24,
 }
 
 impl ClusterVersion {

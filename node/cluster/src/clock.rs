@@ -80,6 +80,15 @@ pub fn are_near(one: i64, other: i64) -> bool {
     one.abs_diff(other) < JUMP_MICROS_MIN
 }
 
+/// How far the clocks near the `chosen` time differ for certain. Each other one comes with the error of its reading. A node whose clock is
+/// further off goes by the time of the others.
+pub fn skew_micros(chosen: i64, others: &[(i64, i64)]) -> u64 {
+    let near = || others.iter().copied().filter(|(wall, _)| are_near(*wall, chosen));
+    let fastest = near().map(|(wall, error)| wall - error).fold(chosen, i64::max);
+    let slowest = near().map(|(wall, error)| wall + error).fold(chosen, i64::min);
+    fastest.abs_diff(slowest)
+}
+
 impl Comparison<'_> {
     pub fn choose(&self) -> Choice {
         match self.choose_among_clocks() {
@@ -278,5 +287,11 @@ mod tests {
         faulty.take(Agreed(right_origin + HOUR));
         shown.take(Agreed(shown.own()));
         assert_eq!(shown.wall_micros() - right.wall_micros(), HOUR.cast_unsigned());
+    }
+
+    #[test]
+    fn skews_count_beyond_the_errors_of_readings() {
+        assert_eq!(skew_micros(0, &[(300, 400), (-900, 1000), (HOUR, 0)]), 0);
+        assert_eq!(skew_micros(0, &[(5000, 400), (-2000, 100)]), 6500);
     }
 }

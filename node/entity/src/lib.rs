@@ -319,8 +319,8 @@ pub trait Entity: Send + Sync + 'static {
     /// The time at which an entity in this state is deleted. From then on, reads, commands and the queries of decisions find it
     /// deleted, and its timer no longer rings. Clients' queries and listings show it until the deletion is written.
     ///
-    /// The entity lives on while it or a descendant waits for the result of a call, and while a descendant is not
-    /// [`deletable`](Self::deletable). Its own `deletable` is not asked, so return `None` while the entity must stay.
+    /// The entity lives on while it or a descendant waits for the result of a call or the answer to a message, or is not
+    /// [`deletable`](Self::deletable).
     ///
     /// A command fails if it leads to a time before March 1973, which has the wrong unit. Raise
     /// [`STATE_VERSION`](Self::STATE_VERSION) when you add or change this function.
@@ -329,10 +329,10 @@ pub trait Entity: Send + Sync + 'static {
         None
     }
 
-    /// True if an entity in this state may be deleted. One that waits for the answer to a message should stay until it has come.
+    /// True if an entity in this state may be deleted.
     ///
-    /// It is asked when a client deletes or erases the entity, and before an ancestor is deleted, is erased or expires. While a call
-    /// is pending, it is also asked before the entity's own command erases it.
+    /// It is asked when a client deletes or erases the entity, before it expires, and before an ancestor is removed in any way. While
+    /// a result or an answer is pending, it is also asked before the entity's own command erases it.
     fn deletable(state: &Self::State) -> bool {
         let _ = state;
         guard::note_provided::<Self>();

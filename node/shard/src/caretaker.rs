@@ -58,7 +58,8 @@ fn concerns_shard(record: &Record) -> bool {
         | RowSort::Call
         | RowSort::CallMark
         | RowSort::CallerDeleted
-        | RowSort::CallerErased => false,
+        | RowSort::CallerErased
+        | RowSort::Question => false,
         // The record of an entity has these only for its own family.
         RowSort::Erasure | RowSort::Sweep | RowSort::Undeletion => record.system().is_some(),
         _ => true,

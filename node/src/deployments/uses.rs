@@ -76,7 +76,10 @@ impl Search<'_> {
                 }
                 (rows.after, self.rows_left) = (last.to_vec(), self.rows_left - page.len());
                 page.iter().filter_map(|(_, row)| Envelope::read(row)).for_each(|envelope| self.message(&envelope));
-                let timers = page.iter().filter(|(_, row)| row.is_empty()).filter_map(|(key, _)| entity_of(key));
+                let timers = page
+                    .iter()
+                    .filter(|(key, _)| RowSort::of(key) == RowSort::Timer)
+                    .filter_map(|(key, _)| entity_of(key));
                 self.timers(shard, timers.collect()).await?;
             }
         }

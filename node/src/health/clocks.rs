@@ -11,7 +11,7 @@ use berth_shared::seam::{Clock, Seams};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
-use crate::cluster::clock::{Choice, Comparison, NodeClock, Reading, are_near, origin};
+use crate::cluster::clock::{Choice, Comparison, NodeClock, Reading, are_near, origin, skew_micros};
 use crate::entity::erased::TIMER_INTERVAL_MIN;
 use crate::links::Links;
 use crate::shard::state::time::{Trust, is_ahead};
@@ -112,8 +112,10 @@ async fn compare(links: &Links, clock: &NodeClock, follows_leaps: bool, seams: &
     let mut asked: FuturesUnordered<_> =
         links.peers.connected().into_iter().map(|node| ask(links, seams, node)).collect();
     let mut others = Vec::new();
+    let mut walls = Vec::new();
     while let Some(answer) = asked.next().await {
-        others.extend(answer);
+        others.extend(answer.map(|(reading, _)| reading));
+        walls.extend(answer.map(|(reading, error_micros)| (reading.wall, error_micros)));
         // Commands do not wait for a node that hangs, if another has confirmed the clock.
         if clock.trust.get() != Trust::Checked {
             clock.choose_with(|| match choose(&others) {
@@ -123,15 +125,19 @@ async fn compare(links: &Links, clock: &NodeClock, follows_leaps: bool, seams: &
         }
     }
     clock.choose_with(|| choose(&others));
+    clock.trust.set_skew(skew_micros(origin(clock.wall_micros(), seams.clock.now()), &walls));
 }
 
-async fn ask(links: &Links, seams: &Seams, node: NodeId) -> Option<Reading> {
+/// Returns the node's reading, and by how many microseconds that may be wrong.
+async fn ask(links: &Links, seams: &Seams, node: NodeId) -> Option<(Reading, i64)> {
     let payload = peer::encode(&NodeRequest::Clocks).ok()?;
     let asked = seams.clock.now();
     let answer = links.peers.call(node, Class::Control, payload, asked + seams.time(ANSWER_MAX)).await.ok()?;
-    let read_at = asked + seams.clock.now().since(asked) / 2;
+    let error = seams.clock.now().since(asked) / 2;
+    let read_at = asked + error;
     let (wall, agreed): (u64, Option<u64>) = peer::decode(&answer).ok()?;
-    Some(Reading { wall: origin(wall, read_at), agreed: agreed.map(|agreed| origin(agreed, read_at)) })
+    let reading = Reading { wall: origin(wall, read_at), agreed: agreed.map(|agreed| origin(agreed, read_at)) };
+    Some((reading, i64::try_from(error.as_micros()).ok()?))
 }
 
 /// Counts the shards that this node owns and whose time is ahead of its clock. Also returns the largest lead.

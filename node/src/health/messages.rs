@@ -45,11 +45,11 @@ pub(crate) fn is_full(table: &ShardTable, config: &ShardConfig) -> bool {
     totals(table).bytes >= config.agenda_max.as_usize()
 }
 
-/// Tells the executors whether there is still room to park messages that exceed a limit.
+/// Tells the executors whether room for messages is getting short.
 pub(crate) fn limit_parking(table: &ShardTable, config: &ShardConfig) {
     let is_half_full = totals(table).bytes >= config.agenda_max.as_usize() / 2;
     for hosted in table.all() {
-        hosted.shard.machine().agenda.is_half_full = is_half_full;
+        hosted.shard.machine().agenda.set_half_full(is_half_full);
     }
 }
 
@@ -110,26 +110,18 @@ pub(crate) fn findings(table: &ShardTable, config: &ShardConfig, now_micros: u64
     findings
 }
 
-/// The findings about timers that have lately failed on this node, and about messages and results that it has dropped.
+/// The findings about timers that have lately failed on this node, and about results that it has dropped.
 pub(crate) fn setbacks(table: &ShardTable, now: BootInstant) -> Vec<Finding> {
-    let recent_kinds = |latest: Vec<Option<(BootInstant, String)>>, shown: Duration| {
-        let recent = latest.into_iter().flatten().filter(|(time, _)| now < *time + shown);
-        let kinds: BTreeSet<String> = recent.map(|(_, kind)| kind).collect();
-        (!kinds.is_empty()).then(|| Vec::from_iter(kinds).join(", "))
-    };
-
     let replicas = table.all();
-    let all = replicas.iter().map(|hosted| &hosted.shard.setbacks);
-    let (timers, messages) = all.map(|own| (own.failed_timers.get(), own.dropped_messages.get())).unzip();
+    let latest = replicas.iter().filter_map(|hosted| hosted.shard.setbacks.failed_timers.get());
+    let recent = latest.filter(|(time, _)| now < *time + FAILED_TIMER_SHOWN);
+    let kinds: BTreeSet<String> = recent.map(|(_, kind)| kind).collect();
 
-    let failed = recent_kinds(timers, FAILED_TIMER_SHOWN).map(|kinds| {
+    let failed = (!kinds.is_empty()).then(|| {
+        let kinds = Vec::from_iter(kinds).join(", ");
         Code::TimersFail.finding(format!("timers of {kinds} fail, and are retried each minute: its log has the cause"))
     });
-    let dropped = recent_kinds(messages, DROPPED_SHOWN).map(|kinds| {
-        let text = format!("it has dropped messages to {kinds} that exceeded a limit: its log names them");
-        Code::MessagesDropped.finding(text)
-    });
-    failed.into_iter().chain(dropped).chain(dropped_results(&replicas, now)).collect()
+    failed.into_iter().chain(dropped_results(&replicas, now)).collect()
 }
 
 /// Names the entities whose results were dropped, the latest first.

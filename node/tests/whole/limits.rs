@@ -101,11 +101,16 @@ impl Site {
         Self { seams, job, _node: node }
     }
 
-    async fn run(&self, command: &str, body: Value) {
+    /// Returns whether the command was executed.
+    async fn try_run(&self, command: &str, body: Value) -> bool {
         let (body, key) = (body.to_string(), self.seams.random.next_u128().to_string());
         let answer = Caller::new(&self.seams, 1).execute(&Call::new("job", "a", command, &body, &key)).await.unwrap();
-        assert!(matches!(decode(&answer), Response::Executed(_)), "{:?}", decode(&answer));
         self.wait(2).await;
+        matches!(decode(&answer), Response::Executed(_))
+    }
+
+    async fn run(&self, command: &str, body: Value) {
+        assert!(self.try_run(command, body).await, "{command} is refused");
     }
 
     async fn send(&self, to: &str, commands: &[&str]) {
@@ -144,7 +149,7 @@ async fn a_large_step_waits_for_repaired_code() {
     assert_eq!((site.steps().await, site.finds("messages-parked").await), (0, true));
 
     site.repair().await;
-    assert_eq!((site.steps().await, site.parked().await, site.finds("messages-dropped").await), (2, 0, false));
+    assert_eq!((site.steps().await, site.parked().await), (2, 0));
 }
 
 #[tokio::test(start_paused = true)]
@@ -162,7 +167,7 @@ async fn a_timer_is_retried_until_its_repair() {
 async fn a_message_to_a_full_receiver_holds_up_no_other() {
     let site = Site::start().await;
     site.send("a", &["overfill", "small-step"]).await;
-    assert_eq!((site.steps().await, site.parked().await, site.finds("messages-dropped").await), (1, 1, false));
+    assert_eq!((site.steps().await, site.parked().await), (1, 1));
 
     // Later messages have overtaken it, so it does not run by itself.
     site.repair().await;
@@ -182,18 +187,25 @@ async fn a_message_to_a_full_relative_keeps_its_place() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn large_steps_take_half_of_the_agenda() {
-    let site = Site::start().await;
-    for id in 0..20 {
-        site.send(&id.to_string(), &["step"]).await;
-    }
-    site.wait(70).await;
-    assert_eq!((site.parked().await, site.finds("messages-dropped").await), (8, true));
+async fn senders_are_refused_and_no_message_is_dropped() {
+    for command in ["overfill", "step"] {
+        let site = Site::start().await;
+        let mut sent = 0;
+        while site.try_run("send", json!({ "to": "b", "commands": [command] })).await {
+            sent += 1;
+            site.wait(30).await;
+            assert!(sent < 16, "{command} fills the whole agenda");
+        }
+        assert!(sent >= 8, "{command} is refused after {sent} messages");
+        assert_eq!(site.parked().await, sent);
 
-    // The queue behind a parked step would fill the other half.
-    site.send("0", &["small-step"; 4]).await;
-    site.wait(70).await;
-    assert_eq!(site.parked().await, 7);
+        // Other messages go on, and so do these once an operator has made room.
+        site.send("a", &["small-step"]).await;
+        assert_eq!(site.steps().await, 1);
+        ask(&site.seams, "DELETE", ADMIN, &format!("/v1/agenda/parked/job:{command}"), &[], "").await;
+        site.wait(10).await;
+        site.send("b", &[command]).await;
+    }
 }
 
 #[test]

@@ -1363,10 +1363,10 @@ spec:
           annotations:
             summary: A timer has failed, or a limit has stopped a timer or message.
             description: "On {{ $labels.pod }}, that happened about {{ $value | humanize }} times in 15 minutes."
-            findings: messages-dropped, timers-fail
+            findings: timers-fail
             runbook: >-
               The node's log names the cause, such as a state beyond 1 MiB. Repair the kind.
-              Timers and parked messages then run by themselves, but a dropped message must be sent again.
+              Timers and parked messages then run by themselves, but only you can retry a message to a full entity.
         - alert: BerthCredentialsRefused
           expr: |
             sum(rate(berth_gateway_auth_refusals_total{namespace="default", service="berth-admin"}[2m]))
@@ -1394,7 +1394,7 @@ spec:
         - alert: BerthWarningFinding
           expr: |
             max by (code, node) (berth_gateway_findings{namespace="default", service="berth-admin", severity="warning",
-              code!~"cluster-restored|disk-hangs|files-put-back|worn-out|node-gives-way|replicas-differ|disk-repaired|repairing|check-overdue|replicas-missing|erasure-late|erasure-blocked|archive-behind|requests-refused|messages-parked|messages-dropped|timers-fail|calls-fail|certificate-expiring"}) > 0
+              code!~"cluster-restored|disk-hangs|files-put-back|worn-out|node-gives-way|replicas-differ|disk-repaired|repairing|check-overdue|replicas-missing|erasure-late|erasure-blocked|archive-behind|requests-refused|messages-parked|timers-fail|calls-fail|certificate-expiring"}) > 0
           for: 10m
           labels: {namespace: "default", release: "berth", severity: warning}
           annotations:

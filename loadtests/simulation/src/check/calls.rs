@@ -33,7 +33,7 @@ pub(super) fn check(history: &History) -> Vec<Violation> {
         violations.extend(broken.map(|promise| Violation::new(promise, format!("{attempt:?}"))));
     }
     for life in &calls.lives {
-        violations.extend(counts(life, calls.has_clock_step));
+        violations.extend(counts(life));
         for (charge, result) in &life.state.results {
             violations.extend(wrong_result(calls, charge, result).map(|promise| {
                 let attempts: Vec<_> = calls.attempts.iter().filter(|attempt| attempt.charge == *charge).collect();
@@ -73,10 +73,8 @@ fn wrong_attempt(attempt: &Attempt, end: Option<End>) -> Option<&'static str> {
     }
 }
 
-/// A payer gets results only for its own calls, and for each one unless it is erased. A deletion waits for at most a
-/// day, which a step of the clocks can skip.
-fn counts(Life { state, end }: &Life, has_clock_step: bool) -> Vec<Violation> {
-    let needs_all = *end == End::Survived || (*end == End::Deleted && !has_clock_step);
+/// A payer gets results only for its own calls, and for each one unless it is erased.
+fn counts(Life { state, end }: &Life) -> Vec<Violation> {
     let mut counts: BTreeMap<&Charge, usize> = state.charges.iter().map(|charge| (charge, 0)).collect();
     let mut wrong = Vec::new();
     for (charge, result) in &state.results {
@@ -85,7 +83,7 @@ fn counts(Life { state, end }: &Life, has_clock_step: bool) -> Vec<Violation> {
             None => wrong.push(format!("a payer has got {result:?} for {charge:?}, which it has not made")),
         }
     }
-    counts.retain(|_, count| *count > 1 || (*count == 0 && needs_all));
+    counts.retain(|_, count| *count > 1 || (*count == 0 && !matches!(end, End::Erased(_))));
     wrong.extend(counts.iter().map(|(charge, count)| format!("{charge:?} has {count} results")));
     wrong.into_iter().map(|what| Violation::new(ONE_RESULT, what)).collect()
 }

@@ -47,6 +47,7 @@ fn restoring(sort: RowSort) -> Restoring {
         | RowSort::Call
         | RowSort::CallerDeleted
         | RowSort::CallerErased
+        | RowSort::Question
         | RowSort::Sweep
         | RowSort::Undeletion => Restoring::WithEntity,
         RowSort::Sequence => Restoring::Streamed,

@@ -85,6 +85,7 @@ fn sample(sort: RowSort) -> Sample {
         RowSort::CallMark => row(&[b"\x08", own, b"\xff", &call], &[0; 4], AtEntity, Nowhere),
         RowSort::CallerDeleted => row(&[b"\x08", own, b"\0d", &nine], b"", AtEntity, AtEntity),
         RowSort::CallerErased => row(&[b"\x08", own, b"\0e", &nine], b"", AtEntity, AtEntity),
+        RowSort::Question => row(&[b"\x08", own, b"\0q", &nine, &[0; 4], &nine], b"", AtEntity, AtEntity),
         RowSort::Sweep => row(&[b"\x09", own, &nine], &[0], AtEntity, AtEntity),
         RowSort::Undeletion => row(&[b"\x09", own, &nine, b"u"], &nine, AtEntity, AtEntity),
         RowSort::Forgotten => row(&[b"\x0a", other], &nine, Nowhere, Nowhere),

@@ -11,8 +11,8 @@ use crate::script::ScriptCommand;
 /// Code of the rejection for a deletion or an erasure that a guard does not allow.
 pub const NOT_DELETABLE: &str = "not-deletable";
 
-/// Limit on the time for which a call holds back removals, and for which calls hold back an expiry. Every call ends sooner, unless
-/// it is held after a restore, or its result is parked.
+/// Limit on the time for which one call or message holds back removals, and for which they all hold back an expiry. Every call ends
+/// sooner, unless it is held after a restore, or its result is parked.
 pub const HOLD_MAX: Duration = Duration::from_hours(24);
 
 /// Replaces the text of the refusal for a command that [does more](OnLastState::DoesMore) than erase a deleted entity.
@@ -39,7 +39,7 @@ pub enum LastState {
     Known(State),
 }
 
-/// The rejection for a client's deletion or erasure, if the kind's `deletable` objects.
+/// The rejection for an expiry, or for a client's deletion or erasure, if the kind's `deletable` objects.
 pub fn refuse_deletion(kind: &dyn Kind, life: Life, state: &State) -> Result<Option<Rejected>, Error> {
     let detail = "the entity's kind does not allow a deletion in its present state";
     let objects = life == Life::Exists && !kind.deletable(state)?;
@@ -59,9 +59,9 @@ pub fn refuse_taking(kind: &dyn Kind, life: Life, state: &State) -> Result<Optio
     }))
 }
 
-/// The rejection for a removal that would drop the result of a call.
+/// The rejection for a removal that would drop the result of a call, or the answer to a message.
 pub fn awaits_result() -> Rejected {
-    let detail = "the entity or a descendant waits for the result of a call; try again once that has arrived";
+    let detail = "the entity or a descendant waits for the result of a call or the answer to a message; try again once that has arrived";
     Rejected { reason: NOT_DELETABLE, detail: detail.to_owned() }
 }
 

@@ -65,13 +65,14 @@ impl Runner {
         effects.calls.extend(calls);
     }
 
-    /// True if a result holds back the entity's deletion. One that is running does not count.
+    /// True if a result or an answer holds back the entity's deletion. One that is running does not count.
     pub(super) fn is_waiting(&self, now: Timestamp) -> bool {
         self.awaits_response(now) || self.parked_results.iter().any(|(made, _)| now < *made + HOLD_MAX)
     }
 
     fn awaits_response(&self, now: Timestamp) -> bool {
-        self.calls.iter().any(|it| it.call.answer.is_some() && now < it.made + HOLD_MAX)
+        self.questions.are_pending(now)
+            || self.calls.iter().any(|it| it.call.answer.is_some() && now < it.made + HOLD_MAX)
     }
 
     /// The earliest deadline, and the place of its call.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde_json::Value;
 
 use super::lifecycle::Claims;
+use super::questions::Questions;
 use super::runner::{Effects, Error, Runner};
 use super::successes::Runs;
 use super::users::Caller;
@@ -154,8 +155,8 @@ impl Runner {
         Ok(())
     }
 
-    /// The rejection for changes that would take along a descendant which is not deletable or waits for a result, or that would erase
-    /// an entity which is both.
+    /// The rejection for changes that would take along a descendant which is not deletable or waits, or that would erase an entity
+    /// which is both.
     fn refuse_removals(&self, changes: &[Change]) -> Result<Option<Rejected>, Error> {
         let change_of = |key: &EntityKey| {
             let change = changes.iter().find(|change| change.key == *key)?;
@@ -344,6 +345,7 @@ impl Runner {
             // They still finish, but do not concern a new entity with this id.
             runner.calls.clear();
             runner.parked_results.clear();
+            runner.questions = Questions::default();
         }
         runner.send(messages, effects)?;
         effects.events.extend(accepted.events.into_iter().filter(|event| !is_tombstone(&event.event_type)));

@@ -83,7 +83,7 @@ impl Runner {
         Ok(None)
     }
 
-    /// True if the entity or a descendant waits for a result, or if the guard of a descendant objects. `family` has all of those.
+    /// True if the entity or a descendant waits, or if the guard of one of them objects. `family` has all of those.
     fn is_held_by(&self, family: &[&Self], now: Timestamp) -> Result<bool, Error> {
         let going = || family.iter().filter(|it| it.exists_from(&self.key));
         let runs_result = |it: &Self| it.running_result.is_some_and(|made| now < made + HOLD_MAX);
@@ -92,8 +92,8 @@ impl Runner {
             return Ok(true);
         }
 
-        for below in going().filter(|it| it.key != self.key) {
-            if !below.kind.deletable(&below.state)? && (!below.is_overdue(now) || below.is_held_by(family, now)?) {
+        for runner in going() {
+            if !runner.kind.deletable(&runner.state)? {
                 return Ok(true);
             }
         }

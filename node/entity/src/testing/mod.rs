@@ -28,6 +28,7 @@ mod explore;
 mod key_order;
 mod late;
 mod lifecycle;
+mod questions;
 mod regions;
 mod relatives;
 mod runner;
@@ -188,7 +189,7 @@ impl<E: Entity> Scenario<E> {
     }
 
     /// Deletes the entity, as a client would. This is rejected with `not-deletable` unless [`Entity::deletable`] allows it, and
-    /// while the entity waits for the result of a call.
+    /// while the entity waits for the result of a call or the answer to a message.
     #[must_use = "check the result with a `then` method"]
     #[track_caller]
     pub fn when_deleted(self) -> Self {

@@ -17,6 +17,7 @@ use super::calls::PendingCall;
 use super::key_order::KeyOrder;
 use super::late::{Origin, Removals};
 use super::lifecycle::ValueClaims;
+use super::questions::Questions;
 use super::successes::Success;
 use super::users::Caller;
 use super::watch::Watch;
@@ -25,9 +26,9 @@ use crate::call::{Call, CallResult};
 use crate::erased::{self, Command, CommandError, Kind, State, TIMER_INTERVAL_MIN};
 use crate::family::WAITING_TIMER_MICROS;
 use crate::json::has_same_content;
-use crate::system::unique::CHECK;
+use crate::system::unique::{CHECK, UniqueValue};
 use crate::violations::Violation;
-use crate::{Answer, EntityKey, Message, Outcome, Registry, Timestamp};
+use crate::{Answer, Entity, EntityKey, Message, Outcome, Registry, Timestamp};
 
 /// Limit on the commands that run while time passes once, so that a loop fails its test instead of hanging.
 const COMMANDS_MAX: usize = 100_000;
@@ -81,6 +82,7 @@ pub(super) struct Runner {
     own: BTreeMap<Timestamp, VecDeque<Own>>,
     /// Unanswered messages to other entities, oldest first.
     pub(super) unanswered: Vec<Unanswered>,
+    pub(super) questions: Questions,
     /// Oldest first.
     pub(super) calls: Vec<PendingCall>,
     /// The commands that have taken effect in its decisions, also on relatives.
@@ -101,6 +103,8 @@ struct Own {
     predecessors: u32,
     /// The number of removals before it was sent.
     removals: u32,
+    /// The [time](Questions::time_of) of the message, or of the one that it answers.
+    time: Timestamp,
 }
 
 /// A message that waits for its answer.
@@ -111,6 +115,7 @@ pub(super) struct Unanswered {
     tag: Option<String>,
     /// The number of predecessors of its sender.
     predecessors: u32,
+    time: Timestamp,
 }
 
 /// What one step of a scenario did.
@@ -199,6 +204,7 @@ impl Runner {
             decisions: 0,
             own,
             unanswered,
+            questions: Questions::default(),
             calls: Vec::new(),
             successes: BTreeSet::new(),
             watch: None,
@@ -264,7 +270,18 @@ impl Runner {
         message: &Message,
         effects: &mut Effects,
     ) -> Result<Outcome, Error> {
+        let answered = self.questions.answered.take();
         self.expire_overdue(effects)?;
+        let was_held = self.questions.end(answered) && self.overdue().next().is_some();
+
+        let outcome = self.run_message(from, message, effects)?;
+        if was_held {
+            self.expire_overdue(effects)?;
+        }
+        Ok(outcome)
+    }
+
+    fn run_message(&mut self, from: &EntityKey, message: &Message, effects: &mut Effects) -> Result<Outcome, Error> {
         if message.hears_if_invalid()
             && let Err(CommandError::Invalid { detail, .. }) =
                 self.kind.decode(&message.command, message.body_json().as_bytes())
@@ -309,11 +326,12 @@ impl Runner {
             let outstanding = messages.chain(claims).map(str::to_owned).collect();
             return Err(Error::NotAsked { command: command.to_owned(), outstanding });
         };
-        let Unanswered { receiver: from, tag, predecessors, .. } = self.unanswered.remove(position);
+        let Unanswered { receiver: from, tag, predecessors, time, .. } = self.unanswered.remove(position);
         if predecessors != self.predecessors {
             return Ok(());
         }
         self.answer = Some(Box::new(Answer::of_json(tag.as_deref(), detail.to_owned())));
+        self.questions.answered = Some(time);
         self.receive(&from, &answer_message(&self.key, command, outcome, order), effects).map(drop)
     }
 
@@ -377,7 +395,7 @@ impl Runner {
 
     fn deliver_own(&mut self, effects: &mut Effects) -> Result<(), Error> {
         let Some((at, mut messages)) = self.own.pop_first() else { return Ok(()) };
-        let Some(Own { message, details, predecessors, removals }) = messages.pop_front() else { return Ok(()) };
+        let Some(Own { message, details, predecessors, removals, time }) = messages.pop_front() else { return Ok(()) };
         if !messages.is_empty() {
             self.own.insert(at, messages);
         }
@@ -389,6 +407,7 @@ impl Runner {
         if is_late {
             return Ok(());
         }
+        self.questions.answered = details.is_some().then_some(time);
         self.answer = details.map(Box::new);
         // The answer goes before the messages that the command sends.
         let place = self.own.get(&self.now).map_or(0, VecDeque::len);
@@ -399,7 +418,7 @@ impl Runner {
             self.own
                 .entry(self.now)
                 .or_default()
-                .insert(place, Own { message: answer, details: Some(details), predecessors, removals });
+                .insert(place, Own { message: answer, details: Some(details), predecessors, removals, time });
         }
         Ok(())
     }
@@ -471,20 +490,25 @@ impl Runner {
     pub(super) fn send(&mut self, messages: Vec<Message>, effects: &mut Effects) -> Result<(), Error> {
         for mut message in messages {
             self.check(&message)?;
+            let time = Questions::time_of(&message, self.now);
+            if message.answer.is_some() && self.exists && self.key.kind() != UniqueValue::KIND {
+                self.questions.add(time);
+            }
+
             if (message.kind.as_str(), message.id.as_str()) == (self.key.kind(), self.key.id()) {
                 message.if_exists |= self.expiry.is_some();
-                let at = message.at.map_or(self.now, |at| at.max(self.now));
                 let own = Own {
                     message: message.clone(),
                     details: None,
                     predecessors: self.predecessors,
                     removals: self.removals.count,
+                    time,
                 };
-                self.own.entry(at).or_default().push_back(own);
+                self.own.entry(time).or_default().push_back(own);
             } else if let (Some(answer), Ok(to)) = (&message.answer, EntityKey::new(&message.kind, &message.id)) {
                 let tag = message.tag_json();
                 let predecessors = self.predecessors;
-                self.unanswered.push(Unanswered { receiver: to, answer: answer.clone(), tag, predecessors });
+                self.unanswered.push(Unanswered { receiver: to, answer: answer.clone(), tag, predecessors, time });
             }
             effects.messages.push(message);
         }

@@ -114,7 +114,7 @@ impl Walk<'_> {
             checks.findings.add(key, checks.review(key, Check::State, text, DELETABLE));
         }
         checks.find_exposed_state(plan, key, &now);
-        self.timers.check_expiry(plan, key, now.expiry_micros, before.map(|old| old.expiry_micros), &harm);
+        self.timers.check_expiry(plan, key, &now, before.map(|old| old.expiry_micros), &harm);
         self.timers.check(plan, key, now.due_micros, before.map(|old| old.due_micros), &harm)
     }
 }

@@ -21,7 +21,7 @@ use super::{Checks, PAGE_ROWS, Plan};
 use crate::Error;
 use crate::copy::CopiedShard;
 use crate::findings::{Check, Finding, Level};
-use crate::judge::{Harm, LATER_EXPIRY, Shift};
+use crate::judge::{Folded, Harm, LATER_EXPIRY, Shift};
 
 /// Limit on the entities of a shard that wait for a scan of its timers.
 const SUSPECTS_MAX: usize = 50_000;
@@ -32,7 +32,7 @@ pub(super) struct Timers<'a> {
     shard: &'a CopiedShard,
     checks: &'a Checks,
     marks: Agenda,
-    /// The entities with a pending call or a parked result, and their ancestors. A guard may hold their expiry back.
+    /// The entities that wait for a result or an answer, and their ancestors. That holds their expiry back.
     waiting: BTreeSet<EntityKey>,
     /// The time of the shard's last record. No later timer has run.
     pub(super) now_micros: u64,
@@ -63,7 +63,8 @@ impl<'a> Timers<'a> {
         let mut waiting = BTreeSet::new();
         for sort in [RowSort::Call, RowSort::Parked] {
             shard.each_row(sort, |key, _| {
-                let caller = agenda::entity_of(key).filter(|_| agenda::is_of_call(key));
+                let is_awaited = agenda::is_of_call(key) || agenda::question::awaited_since(key).is_some();
+                let caller = agenda::entity_of(key).filter(|_| is_awaited);
                 waiting.extend(caller.iter().flat_map(EntityKey::lineage));
                 Ok(())
             })?;
@@ -123,7 +124,8 @@ impl<'a> Timers<'a> {
     }
 
     /// Without the previous release, only an expiry before the shard's last record shows that the code has changed.
-    pub(super) fn check_expiry(&self, plan: &Plan, key: &EntityKey, expiry: Option<u64>, before: Before, harm: &Harm) {
+    pub(super) fn check_expiry(&self, plan: &Plan, key: &EntityKey, now: &Folded, before: Before, harm: &Harm) {
+        let expiry = now.expiry_micros;
         let add = |finding: Finding| self.checks.findings.add(key, finding.with_values(times(expiry, before)));
         let is_earlier = |micros: &u64| before.flatten().is_none_or(|old| *micros < old);
         let Some(micros) = expiry.filter(is_earlier) else {
@@ -136,6 +138,7 @@ impl<'a> Timers<'a> {
         };
 
         let is_long_overdue = before.is_none()
+            && !now.is_guarded
             && !self.waiting.contains(key)
             && micros.saturating_add(LATENESS_MICROS_MAX) <= self.now_micros;
         if harm.expiry == Some(Shift::AtOnce) || is_long_overdue {

@@ -36,6 +36,8 @@ pub(super) struct Basis {
     pub(super) surveys: Surveys,
     /// The shard's time in this term, which is ahead of the applied one.
     pub(super) time: ShardTime,
+    /// How far the times of other shards may be behind that, because the nodes' clocks differ.
+    pub(super) skew_micros: u64,
 }
 
 impl Basis {
@@ -48,6 +50,7 @@ impl Basis {
             families: Families::default(),
             surveys: Surveys::default(),
             time,
+            skew_micros: 0,
         }
     }
 

@@ -4,8 +4,8 @@
 //! decision is dropped, and made again behind an [`Action::Expire`]. A [read](crate::reads::expiry) waits for such a deletion too.
 //! So nobody sees an entity expired before the log says so, and no clock can bring it back.
 //!
-//! The expiry is held back while the entity or a descendant is [`waiting`] for a call, and while the [guard](super::family::guards) of a
-//! descendant objects. Nothing is stored about that: each command that meets the entity looks again, and its timer does so at intervals.
+//! The expiry is held back while the entity or a descendant is [`waiting`], and while the [guard](super::family::guards) of one of
+//! them objects. Nothing is stored about that: each command that meets the entity looks again, and its timer does so at intervals.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use berth_node_entity::Timestamp;
 use berth_node_entity::erased::{self, Kind};
-use berth_node_entity::family::{self, HOLD_MAX, NOT_DELETABLE};
+use berth_node_entity::family::{self, NOT_DELETABLE};
 use berth_node_storage::record::{EventBody, Outcome};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
@@ -25,7 +25,7 @@ use super::basis::Basis;
 use super::command::{Action, Answer, Command};
 use super::decide;
 use super::facts::Fact;
-use super::family::guards::Objection;
+use super::family::guards::{self, Objection};
 use super::family::kin::Kin;
 use super::family::waiting;
 use super::migration_step::Step;
@@ -60,7 +60,7 @@ impl Expiries {
 impl Kin<'_> {
     /// Returns the verdict of an [`Action::Expire`], and of a timer whose entity has expired. It stops any other command of an
     /// expired entity. Blocks for a script.
-    pub(super) fn expiry_verdict(&mut self, view: &View, command: &Command) -> Result<Option<Verdict>, Stop> {
+    pub(super) fn expiry_verdict(&mut self, view: &View, command: &mut Command) -> Result<Option<Verdict>, Stop> {
         let (key, kind) = (&command.key, &*command.kind);
         if !command.is_timer() && !matches!(command.action, Action::Expire) {
             if heeds_expiry(command) && self.has_expired((key, kind, view), command)? {
@@ -75,9 +75,13 @@ impl Kin<'_> {
             return Ok((!command.is_timer()).then(|| Verdict::without_events(view, Outcome::done())));
         };
 
+        // If anything objects, the timer goes on as for any living entity.
+        if let Some(objection) = guards::ask((key, kind, view), command, family::refuse_deletion)? {
+            command.ahead.facts.add(Fact::Guarded);
+            return Ok((!command.is_timer()).then(|| objection.into_verdict(view)));
+        }
         let mut asking = self.afresh();
         if let Some(objection) = asking.ask_before_expiry(key, expiry, command)? {
-            // The timer goes on as for any living entity.
             return Ok((!command.is_timer()).then(|| objection.into_verdict(view)));
         }
 
@@ -107,24 +111,25 @@ impl Kin<'_> {
         let Some(expiry) = expiry_of(entity, command)?.filter(|at| at.as_micros() <= self.present_micros) else {
             return Ok(false);
         };
-        Ok(self.afresh().ask_before_expiry(entity.0, expiry, command)?.is_none())
+        Ok(guards::ask(entity, command, family::refuse_deletion)?.is_none()
+            && self.afresh().ask_before_expiry(entity.0, expiry, command)?.is_none())
     }
 
-    /// Calls count only for a while after the expiry, because each result may lead to another call.
+    /// Asks all but the entity's own guard.
     fn ask_before_expiry(
         &mut self,
         key: &EntityKey,
         expiry: Timestamp,
         command: &Command,
     ) -> Result<Option<Objection>, Stop> {
-        if command.facts().held().contains(key) && self.present_micros < (expiry + HOLD_MAX).as_micros() {
+        if command.facts().holds(key, expiry.as_micros()) {
             return Ok(Some(family::awaits_result().into()));
         }
         self.ask_below(key, command, None)
     }
 }
 
-/// The fate of a command that has met these expired entities. They are deleted first, unless calls hold them back.
+/// The fate of a command that has met these expired entities. They are deleted first, unless waits hold them back.
 pub(super) fn fate_after(expired: Vec<(EntityKey, Version)>, command: &Command, basis: &Basis) -> Undecided {
     match waiting::check_held(basis, expired.iter().map(|(key, _)| key), command) {
         Err(lacking) => lacking,

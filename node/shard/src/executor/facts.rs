@@ -9,7 +9,7 @@ use berth_shared::key::EntityKey;
 pub(super) enum Fact {
     /// The state of a deleted entity before the tombstone with this version.
     LastState(EntityKey, Version, LastState),
-    /// The command would erase this entity, which waits for the result of a call.
+    /// The command would erase this entity, which waits for a result or an answer.
     Waiting(EntityKey),
     /// The surveys of the entities that the command would remove have advanced.
     Surveyed,
@@ -19,8 +19,10 @@ pub(super) enum Fact {
     NeedsJob,
     /// These entities have expired at these versions, and their deletions go before the command.
     Expired(Vec<(EntityKey, Version)>),
-    /// These entities are overdue, but they or their descendants wait for the results of calls.
-    Held(Vec<EntityKey>),
+    /// These entities are overdue, but they or their descendants wait. That holds back the expiries after `oldest_micros`.
+    Held { keys: Vec<EntityKey>, oldest_micros: u64 },
+    /// The command's entity is overdue, but its own guard objects.
+    Guarded,
     /// The tombstone with this version.
     Tombstone(EntityKey, Version, Tombstone),
 }
@@ -54,9 +56,23 @@ impl Facts {
     }
 
     pub(super) fn held(&self) -> &[EntityKey] {
-        let found =
-            self.0.iter().rev().find_map(|fact| if let Fact::Held(keys) = fact { Some(&keys[..]) } else { None });
-        found.unwrap_or_default()
+        self.last_held().map_or_default(|(keys, _)| keys)
+    }
+
+    /// True if a wait is known to hold back this expiry of the entity.
+    pub(super) fn holds(&self, entity: &EntityKey, expiry_micros: u64) -> bool {
+        self.last_held().is_some_and(|(keys, oldest_micros)| keys.contains(entity) && expiry_micros > oldest_micros)
+    }
+
+    fn last_held(&self) -> Option<(&[EntityKey], u64)> {
+        self.0.iter().rev().find_map(|fact| match fact {
+            Fact::Held { keys, oldest_micros } => Some((&keys[..], *oldest_micros)),
+            _ => None,
+        })
+    }
+
+    pub(super) fn is_guarded(&self) -> bool {
+        self.0.iter().any(|fact| matches!(fact, Fact::Guarded))
     }
 
     /// The number of times that the command has waited for surveys.

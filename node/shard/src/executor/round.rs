@@ -13,7 +13,7 @@ use super::agenda::costs::Meter;
 use super::agenda::internal::{
     DELAYED_TIMER_MICROS, FAILED_TIMER_MICROS, check_internal, discard, refuse_finally, to_store,
 };
-use super::agenda::{calls, effects, late};
+use super::agenda::{calls, effects, late, questions};
 use super::ahead::Computed;
 use super::batching::Batcher;
 use super::command::{Answer, Command};
@@ -314,7 +314,7 @@ impl Executor {
         queued.note_fate(&undecided);
         let basis = &mut self.basis;
 
-        let (rows, time_micros) = match undecided {
+        let (mut rows, time_micros) = match undecided {
             Undecided::Rows(rows) => (rows, basis.next_time()),
             Undecided::Discarded => {
                 if let Some(internal) = queued.internal() {
@@ -372,6 +372,7 @@ impl Executor {
                 return self.queue.resume(queued);
             }
         };
+        questions::end_answered(basis, queued.internal(), &mut rows);
         round.batcher.add_rows(queued, rows, time_micros, &mut basis.speculation);
     }
 

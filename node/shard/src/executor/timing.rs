@@ -41,6 +41,7 @@ pub(super) fn read_clock(basis: &mut Basis, trust: &SharedTrust, group: &dyn Gro
     let causes = queue.upcoming(BATCH_RECORDS_MAX).filter_map(Queued::internal);
     let after_micros = causes.map(|cause| followed(cause.after_micros(), wall_micros)).max().unwrap_or(0);
     basis.time.begin_batch(now, wall_micros, applied_micros, after_micros);
+    basis.skew_micros = trust.skew_micros();
     true
 }
 

@@ -32,7 +32,7 @@ pub(crate) trait Expirer: fmt::Debug + Send + Sync {
 pub(crate) enum Expiring {
     /// The deletion is applied, or the entity has not expired.
     Done,
-    /// The entity or a descendant waits for a call, or a descendant is not deletable.
+    /// The entity or a descendant waits for a result or an answer, or is not deletable.
     HeldBack,
     Failed,
 }

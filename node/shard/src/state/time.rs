@@ -5,7 +5,8 @@
 //! there as a [`Gap`]. A shard whose time is ahead of the wall clock cannot go back. Its time runs at half speed until the clock
 //! has caught up, so that keys still expire.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::time::Duration;
 
 use berth_node_storage::record::Gap;
 use berth_shared::seam::BootInstant;
@@ -18,6 +19,8 @@ pub struct ShardTime {
     last_micros: u64,
     /// The gaps that are not applied yet, as one.
     gap: Option<Gap>,
+    /// The beginning of the term, or the last step that differences between clocks do not explain.
+    steady_since: BootInstant,
 }
 
 /// Whether a node's wall clock has been compared with those of other nodes.
@@ -34,7 +37,10 @@ pub enum Trust {
 
 /// The [`Trust`] in a node's clock, shared by its shards.
 #[derive(Debug)]
-pub struct SharedTrust(AtomicU8);
+pub struct SharedTrust {
+    trust: AtomicU8,
+    skew_micros: AtomicU64,
+}
 
 /// The wall clock may be this far ahead of the measured time without a gap.
 const SLACK_MICROS: u64 = 1_000_000;
@@ -61,7 +67,7 @@ pub(crate) fn followed(other_micros: u64, wall_micros: u64) -> u64 {
 impl ShardTime {
     /// Starts a term at `now`. `applied_micros` is the time that the shard has applied.
     pub fn new(now: BootInstant, applied_micros: u64) -> Self {
-        Self { measured: (now, applied_micros), last_micros: applied_micros, gap: None }
+        Self { measured: (now, applied_micros), last_micros: applied_micros, gap: None, steady_since: now }
     }
 
     /// Reads both clocks for the next batch, whose records must be later than `after_micros`. The time jumps only here, so that
@@ -75,6 +81,9 @@ impl ShardTime {
         }
         self.last_micros = self.last_micros.max(applied_micros).max(after_micros);
         let time = self.last_micros.max(wall_micros);
+        if is_ahead(time, measured) {
+            self.steady_since = now;
+        }
         if time > measured.saturating_add(SLACK_MICROS) {
             self.gap = Some(Gap { from_micros: self.gap.map_or(measured, |gap| gap.from_micros), to_micros: time });
             (self.measured, self.last_micros) = ((now, time), time);
@@ -97,6 +106,11 @@ impl ShardTime {
         self.last_micros.max(self.measured.1)
     }
 
+    /// For how long the owner has measured the time without a large step.
+    pub fn steady_time(&self, now: BootInstant) -> Duration {
+        now.since(self.steady_since)
+    }
+
     /// The gap that the next batch must carry, because the shard has not applied it yet.
     pub fn gap(&self) -> Option<Gap> {
         self.gap
@@ -105,23 +119,30 @@ impl ShardTime {
 
 impl SharedTrust {
     pub fn new(trust: Trust) -> Self {
-        Self(AtomicU8::new(trust as u8))
+        Self { trust: AtomicU8::new(trust as u8), skew_micros: AtomicU64::new(0) }
     }
 
     pub fn get(&self) -> Trust {
-        [Trust::Unchecked, Trust::Isolated, Trust::Checked][usize::from(self.0.load(Ordering::Acquire))]
+        [Trust::Unchecked, Trust::Isolated, Trust::Checked][usize::from(self.trust.load(Ordering::Acquire))]
     }
 
     /// Call it after the clock was corrected: whoever reads the trust first and the clock next gets the corrected time.
     pub fn set(&self, trust: Trust) {
-        self.0.store(trust as u8, Ordering::Release);
+        self.trust.store(trust as u8, Ordering::Release);
+    }
+
+    /// How far the clocks of the nodes are known to differ, by the last comparison.
+    pub fn skew_micros(&self) -> u64 {
+        self.skew_micros.load(Ordering::Relaxed)
+    }
+
+    pub fn set_skew(&self, micros: u64) {
+        self.skew_micros.store(micros, Ordering::Relaxed);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     const SECOND: u64 = 1_000_000;

@@ -21,7 +21,7 @@ use crate::timers::{Nowhere, pass};
 const SECOND: Duration = Duration::from_secs(1);
 const KINDS: [&str; 3] = ["token", "room", "room.guest"];
 
-/// One of [`KINDS`]. Its guard objects unless it is a guest, and its timer is due a second before it expires.
+/// One of [`KINDS`]. Its guard objects while it owes, and its timer is due a second before it expires.
 struct Lease<const PLACE: usize>;
 
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
@@ -119,7 +119,7 @@ impl<const PLACE: usize> Entity for Lease<PLACE> {
     }
 
     fn deletable(state: &State) -> bool {
-        PLACE == 2 && !state.owes
+        !state.owes
     }
 }
 
@@ -236,22 +236,24 @@ async fn timers_delete_after_the_last_call() {
 
 #[tokio::test(start_paused = true)]
 async fn an_expiry_behind_a_guard_is_reported() {
-    let stage = stage().await;
-    stage.run_background(Arc::new(Nowhere));
-    hold(&stage, "room", "a", 2).await;
-    hold(&stage, "room.guest", "a/ann", 600).await;
-    stage.run(Ask::new("room.guest", "a/ann", "owe", "{}")).await;
-    let room = EntityKey::new("room", "a").unwrap();
-    let is_deleted = || stage.shard.machine().entities.peek(&room).unwrap().deleted;
+    for (kind, id) in [("room.guest", "a/ann"), ("room", "a")] {
+        let stage = stage().await;
+        stage.run_background(Arc::new(Nowhere));
+        hold(&stage, "room", "a", 2).await;
+        hold(&stage, "room.guest", "a/ann", 600).await;
+        stage.run(Ask::new(kind, id, "owe", "{}")).await;
+        let room = EntityKey::new("room", "a").unwrap();
+        let is_deleted = || stage.shard.machine().entities.peek(&room).unwrap().deleted;
 
-    pass(&stage, SECOND * 70).await;
-    let (read, ()) = join(stage.read("room", "a"), pass(&stage, SECOND)).await;
-    assert!(read.is_ok() && !is_deleted(), "{read:?}");
-    assert_eq!(stage.shard.setbacks.failed_timers.get().unwrap().1, "room");
+        pass(&stage, SECOND * 70).await;
+        let (read, ()) = join(stage.read("room", "a"), pass(&stage, SECOND)).await;
+        assert!(read.is_ok() && !is_deleted(), "{kind}: {read:?}");
+        assert_eq!(stage.shard.setbacks.failed_timers.get().unwrap().1, "room");
 
-    stage.run(Ask::new("room.guest", "a/ann", "owe", "{}")).await.version();
-    pass(&stage, SECOND * 60).await;
-    assert!(is_deleted());
+        stage.run(Ask::new(kind, id, "owe", "{}")).await.version();
+        pass(&stage, SECOND * 60).await;
+        assert!(is_deleted(), "{kind}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,6 +6,7 @@ use std::time::Duration;
 use berth_node_entity::testing::World;
 use berth_node_entity::{Context, Decision, Entity, Message, Outcome, Registry, Timestamp};
 use berth_node_storage::record::MessageNumber;
+use berth_shared::key::EntityKey;
 use berth_testkit_base::Warnings;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -20,10 +21,10 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The commands that remove a cart. After the last one, it expires within a second.
 const REMOVALS: [&str; 4] = ["", "?erase", "close", "limit"];
 
-struct Cart;
+pub(crate) struct Cart;
 
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
-struct State {
+pub(crate) struct State {
     grants: u32,
     until: Option<Timestamp>,
     outcomes: Vec<Outcome>,
@@ -31,7 +32,7 @@ struct State {
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-enum Command {
+pub(crate) enum Command {
     Touch,
     Grant,
     Limit,
@@ -49,7 +50,7 @@ enum Command {
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-enum Event {
+pub(crate) enum Event {
     Changed(State),
 }
 
@@ -89,7 +90,7 @@ impl Entity for Cart {
     }
 }
 
-fn kinds() -> Registry {
+pub(crate) fn kinds() -> Registry {
     Registry::new().add(Cart).unwrap()
 }
 
@@ -172,6 +173,28 @@ async fn later_and_insisting_messages_create_the_next_entity() {
         receive(&stage, earlier, number(&stage, 1), &row("grant", 1, &Value::Null));
         pass(&stage, SECOND).await;
         assert_eq!(grants(&stage).await, 2, "{removal:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_clock_makes_no_message_late() {
+    let shard = EntityKey::new("cart", "a").unwrap().shard(2);
+    let senders = || (0..99).map(|id| EntityKey::new("job", &id.to_string()).unwrap());
+    let near = senders().find(|key| key.shard(2) == shard).unwrap();
+    let far = senders().find(|key| key.shard(2) != shard).unwrap();
+
+    // The message is dated a second before the deletion. A sender in the same shard has the same clock.
+    for (sender, skew_micros, expected) in [(&far, 2_000_000, 1), (&far, 500_000, 0), (&near, 2_000_000, 0)] {
+        let options = Options { registry: kinds(), shard, founded: 2, ..Options::default() };
+        options.executor.clock_trust.set_skew(skew_micros);
+        let stage = Stage::leading_with(options).await;
+        run(&stage, "touch").await;
+
+        let number = number(&stage, 0);
+        run(&stage, "").await;
+        receive(&stage, 0, number, &row("grant", 0, &json!({ "from": sender.as_str() })));
+        pass(&stage, SECOND).await;
+        assert_eq!(grants(&stage).await, expected, "from {sender}, with a skew of {skew_micros} µs");
     }
 }
 

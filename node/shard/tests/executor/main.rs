@@ -11,6 +11,7 @@ mod scripted;
 mod teams;
 mod wards;
 
+mod answers;
 mod calls;
 mod compared;
 mod costs;

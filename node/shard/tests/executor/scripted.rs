@@ -33,6 +33,7 @@ use berth_node_shard::table::Replica;
 use berth_node_storage::disk::SimulatedDisk;
 use berth_node_storage::record::{Batch, Fingerprint, KeyOrigin, RequestKey, Scope, SequenceRow, Split};
 use berth_node_storage::store::{self, Store};
+use berth_shared::cluster_version::{ClusterVersion, Committed};
 use berth_shared::ids::{LogId, NodeId, RequestId, ShardId, Term};
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::idempotency_key;
@@ -250,6 +251,7 @@ pub(crate) struct Options {
     pub(crate) shard: ShardId,
     /// The number of shards with which the cluster was founded.
     pub(crate) founded: u16,
+    pub(crate) version: ClusterVersion,
     /// The store of an earlier stage, for a restart.
     pub(crate) store: Option<Store>,
     pub(crate) settings: Settings,
@@ -274,6 +276,7 @@ impl Default for Options {
             reports: reports::Options::default(),
             shard,
             founded: 1,
+            version: ClusterVersion::NEWEST,
             store: None,
             settings: Settings::default(),
             clock: None,
@@ -308,14 +311,12 @@ impl Stage {
         let residency = Residency::with_keys(options.resident_bytes_max, options.keys_bytes_max);
         let registry = Arc::new(options.registry);
         let definitions = Definitions::new(&registry, &options.settings).unwrap();
+        let program = Program::new(registry, definitions).with_scripts(options.host, Vec::new());
+        program.follow(Committed::new(options.version));
         let shard = Shard::open_with(
             options.shard,
             options.founded,
-            Arc::new(
-                Program::new(registry, definitions)
-                    .with_scripts(options.host, Vec::new())
-                    .with_reports(options.reports),
-            ),
+            Arc::new(program.with_reports(options.reports)),
             store.clone(),
             residency.clone(),
             Seams { spawner: options.spawner, ..seams.clone() },

@@ -82,6 +82,8 @@ row_sorts! {
     CallerDeleted = b"\x08",
     /// The erasure of an entity with pending calls. Key: entity, a zero byte, `e`, time (8).
     CallerErased = b"\x08",
+    /// A message whose answer has not arrived. Key: sender, a zero byte, `q`, its version (8), place (4), time (8).
+    Question = b"\x08",
     /// A deletion or erasure that descendants must follow. Key: entity, version of the tombstone (8).
     Sweep = b"\x09",
     /// A deletion that is being undone. Key: entity, version of the tombstone (8), `u`.
@@ -160,6 +162,7 @@ impl RowSort {
                 [255, ..] => Self::CallMark,
                 [0, b'd', ..] => Self::CallerDeleted,
                 [0, b'e', ..] => Self::CallerErased,
+                [0, b'q', ..] => Self::Question,
                 _ => Self::Call,
             },
             SWEEPS => match after_entity(rest) {
@@ -205,6 +208,7 @@ impl RowSort {
             | Self::CallMark
             | Self::CallerDeleted
             | Self::CallerErased
+            | Self::Question
             | Self::Sweep
             | Self::Undeletion => Splitting::WithEntity { offset: 1 },
             Self::Timer | Self::Postponed | Self::Erasure => Splitting::WithEntity { offset: 9 },
@@ -257,6 +261,7 @@ impl RowSort {
             | Self::Sequence
             | Self::CallMark
             | Self::CallerDeleted
+            | Self::Question
             | Self::Sweep
             | Self::Undeletion
             | Self::Forgotten

@@ -175,8 +175,6 @@ codes! {
     JobStalled: "job-stalled", Warning, "monitoring.md#background-jobs";
     /// Receivers cannot handle some messages.
     MessagesParked: "messages-parked", Warning, "parked-messages.md";
-    /// Within the last hour, a message was dropped because it exceeded a limit.
-    MessagesDropped: "messages-dropped", Warning, "parked-messages.md#messages-are-dropped-or-timers-fail";
     /// The command of a timer fails, or exceeds a limit.
     TimersFail: "timers-fail", Warning, "parked-messages.md#messages-are-dropped-or-timers-fail";
     /// A message has been on its way for more than a minute.

@@ -61,6 +61,8 @@ pub(in crate::testing) struct Letter {
     /// Set if its time was in the future when it was sent. Such a message holds up no other.
     pub(in crate::testing) postponed: Option<Timestamp>,
     sent: Timestamp,
+    /// If it is an answer, the [time](crate::testing::questions::Questions::time_of) of its question.
+    asked: Option<Timestamp>,
     /// The number of predecessors of the sender. An answer has that of the entity that has asked.
     predecessors: u32,
     /// Unless it is an answer: its origin, and the removals of the receiver's lineage when it was sent.
@@ -260,7 +262,7 @@ impl Network {
     }
 
     fn deliver(&mut self, place: usize) -> Result<(), Stop> {
-        let Some(Letter { from, to, message, details, postponed, sent, predecessors, stamp }) =
+        let Some(Letter { from, to, message, details, postponed, sent, asked, predecessors, stamp }) =
             self.letters.remove(place)
         else {
             return Ok(());
@@ -275,8 +277,10 @@ impl Network {
                 return Ok(dropped());
             }
             runner.handled = stamp.map(|(origin, _)| origin);
+            runner.questions.answered = asked;
             let outcome = runner.handle(&from, &message, details, effects);
             runner.handled = None;
+            runner.questions.answered = None;
             outcome
         };
         let (outcome, effects) = match is_for_predecessor || self.is_erased_since(sent, &from, &to) {
@@ -293,6 +297,7 @@ impl Network {
                 details,
                 postponed: None,
                 sent: self.now,
+                asked: Some(postponed.unwrap_or(sent)),
                 predecessors,
                 stamp: None,
             });
@@ -363,6 +368,7 @@ impl Network {
                     details: None,
                     postponed,
                     sent: self.now,
+                    asked: None,
                     predecessors: self.predecessors(&from),
                     stamp,
                 });

@@ -14,7 +14,7 @@ use berth_shared::problem::Code;
 
 use crate::executor::basis::Basis;
 use crate::executor::command::{Action, Command};
-use crate::executor::family::waiting::{Wait, own_wait};
+use crate::executor::family::waiting::{Wait, must_await, own_wait};
 use crate::executor::internal_command::InternalCommand;
 use crate::executor::undecided::Undecided;
 use crate::executor::verdict::{Verdict, View};
@@ -24,7 +24,7 @@ use crate::state::agenda::{self, CallKey, Envelope, Removal, calls_of};
 
 const DELETED: &str = "its entity was deleted";
 
-/// Refuses a decision with an invalid call, and one by which an entity deletes itself although a result is to come. A caller that
+/// Refuses a decision with an invalid call, and one by which an entity deletes itself although it waits. A caller that
 /// learns the outcome gets a rejection; otherwise a message is parked and a timer is put off.
 pub(in crate::executor) fn check_calls(
     basis: &Basis,
@@ -203,11 +203,11 @@ fn report_dropped(basis: &Basis, call: &Envelope, cause: &str) {
     tracing::warn!(id = call.id(), "the result of a call is dropped, because {cause}");
 }
 
-/// True if this decision waits for a call, or leaves one pending besides that which is being answered. An erasure cancels those,
+/// True if this decision waits for a call, or leaves a call or a question pending besides that which is being answered. An erasure ends those,
 /// once the [guard](crate::executor::family::guards) has agreed.
 fn awaits_call(basis: &Basis, command: &Command, verdict: &Verdict) -> bool {
     // Two parked results that both delete would wait for each other.
-    let counts = |key: &Bytes| Some(key) != command.settles() && !(is_result(command) && agenda::is_parked(key));
+    let counts = |key: &Bytes| must_await(command, key) && !(is_result(command) && agenda::is_parked(key));
     verdict.calls.iter().any(|call| call.answer.is_some())
         || (!verdict.erases() && own_wait(basis, &command.key, &counts) == Wait::Pending)
 }

@@ -16,12 +16,13 @@ use berth_shared::problem::Code;
 use berth_shared::running;
 
 use crate::Shard;
-use crate::executor::agenda::calls;
 use crate::executor::agenda::chains::Chains;
 use crate::executor::agenda::internal::may_hold_messages;
 use crate::executor::agenda::lifecycle::claim_mark;
+use crate::executor::agenda::{calls, questions};
 use crate::executor::basis::Basis;
 use crate::executor::command::{Action, Command};
+use crate::executor::family::waiting;
 use crate::executor::internal_command::InternalCommand;
 use crate::executor::loading::Loaded;
 use crate::executor::queued::Queued;
@@ -78,7 +79,10 @@ impl Effects<'_> {
             let detail = has_detail.then(|| String::from_utf8_lossy(&verdict.outcome.reply).into_owned());
             rows.extend(sending.answer(outcome_of(&verdict.outcome), detail));
         }
-        rows.extend(sending.rows(&messages_of(view, command, verdict, computed)));
+        let messages = messages_of(view, command, verdict, computed);
+        rows.extend(sending.rows(&messages));
+        rows.extend(questions::of_decision(basis, &sending, &messages, verdict));
+        questions::end_answered(basis, command.internal.as_deref(), &mut rows);
         if !verdict.calls.is_empty() {
             let (present, erases) =
                 (basis.present(time_micros), verdict.erases() && !planted::is(Bug::ErasureCancelsOwnCalls));
@@ -295,19 +299,21 @@ fn kept_expiry(basis: &Basis, expiry: Option<Timestamp>, command: &Command) -> O
         return Some(timer(wall_micros + CALLS_MICROS_MIN, key));
     }
 
-    // Calls end by themselves, but a guard may object for ever.
-    if let Some(objector) = basis.surveys.objector(key).filter(|_| !command.facts().held().contains(key)) {
+    // Waits end by themselves, but a guard may object for ever.
+    let objector = command.facts().is_guarded().then_some(key).or_else(|| basis.surveys.objector(key));
+    if let Some(objector) = objector.filter(|_| !waiting::holds_expiry(basis, key)) {
         basis.shard.setbacks.failed_timers.note(key.kind(), basis.seams.clock.now());
         let by = objector.as_str();
-        tracing::warn!(entity = key.as_str(), by, "an expiry is held back, because a descendant is not deletable");
+        tracing::warn!(entity = key.as_str(), by, "an expiry is held back, because an entity is not deletable");
     }
     // The obstacle may pass without an event of this entity.
     Some(agenda::put_off(wall_micros, WAITING_TIMER_MICROS, key))
 }
 
-/// True if a call or a descendant's guard may be holding back the expiry of the command's entity.
+/// True if a wait or a guard may be holding back the expiry of the command's entity.
 fn may_be_held(basis: &Basis, command: &Command) -> bool {
-    command.facts().held().contains(&command.key) || !basis.surveys.suspects(&command.key).is_empty()
+    let facts = command.facts();
+    facts.is_guarded() || facts.held().contains(&command.key) || !basis.surveys.suspects(&command.key).is_empty()
 }
 
 /// Adds the rows for the timer and the expiry of an entity that has changed.

@@ -1,8 +1,9 @@
 //! Drops a message that was sent before its receiver was removed, so that it neither revives that entity nor reaches the next one
 //! with its id (rule M6).
 //!
-//! A message that arrives has the time of its sender's shard. One that is stored has passed this check, so only its time of arrival
-//! counts, which needs no second clock. Nearly all messages are newer than the shard's [recent removals](RemovalTimes), and cost no read.
+//! A message that arrives has the time of its sender's shard. If the nodes' clocks are known to differ, it counts as that much later, so
+//! that none is lost which has followed the removal. One that is stored has passed this check, so only its time of arrival counts, which
+//! needs no second clock. Nearly all messages are newer than the shard's [recent removals](RemovalTimes), and cost no read.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -134,7 +135,10 @@ fn precedes(basis: &Basis, (envelope, micros): (&Envelope, u64), removed: &Entit
         envelope.arrived_micros.is_some() || removal.time_micros <= basis.seams.clock.wall_micros() + AHEAD_MICROS_MAX;
     // An entity can outlive its expiry for long, if that is held back or a deployment has moved it into the past.
     let ended_micros = if envelope.at_micros.is_some() { removal.time_micros } else { removal.ended_micros };
-    is_comparable && micros < ended_micros && !envelope.follows_removal(&removal.cause, removed)
+    let has_own_clock =
+        envelope.arrived_micros.is_some() || envelope.sender().is_some_and(|it| basis.shard.part().holds(&it));
+    let latest_micros = if has_own_clock { micros } else { micros + basis.skew_micros };
+    is_comparable && latest_micros < ended_micros && !envelope.follows_removal(&removal.cause, removed)
 }
 
 fn lacks_receiver(basis: &Basis, envelope: &Envelope, loaded: &Loaded) -> bool {

@@ -6,7 +6,6 @@ use berth_node_entity::script::Failure;
 use berth_node_storage::record::Status;
 use berth_shared::problem::Code;
 
-use crate::Shard;
 use crate::executor::agenda::internal::to_store;
 use crate::executor::basis::Basis;
 use crate::executor::command::Command;
@@ -42,13 +41,9 @@ pub(in crate::executor) fn check_limit(
         script_failed(basis, command, erased::Error::Script { kind: command.kind.name(), failure });
     }
 
-    if command.envelope().is_some_and(|envelope| must_drop(&basis.shard, envelope, row)) {
-        batches.stopped_messages.increment();
-        basis.shard.setbacks.dropped_messages.note(command.key.kind(), basis.seams.clock.now());
-        tracing::warn!(id, entity, cause, "a message is dropped, because of a limit");
-        return Ok(());
+    if let Some(envelope) = command.envelope() {
+        basis.shard.machine().agenda.note_stopped(&command.key, envelope);
     }
-
     if id.is_some() && !row.is_some_and(agenda::is_parked) {
         batches.stopped_messages.increment();
     }
@@ -66,18 +61,4 @@ pub(in crate::executor) fn check_limit(
     }
     tracing::warn!(id, entity, cause, "a message is parked or a timer is put off, because of a limit");
     Err(Undecided::Failed(Code::Internal, "it exceeds a limit"))
-}
-
-/// True if keeping the message would stop other work. `row` is its key in the agenda, unless it arrives just now.
-fn must_drop(shard: &Shard, envelope: &Envelope, row: Option<&[u8]>) -> bool {
-    // Nothing waits behind the result of a call, or behind a shelved message.
-    if !row.is_none_or(agenda::is_in_order) {
-        return false;
-    }
-
-    // A full agenda would refuse commands in the whole cluster. A message that is parked already takes more room
-    // only through those that queue up behind it.
-    let (machine, between) = (shard.machine(), agenda::parked_between(&envelope.to, &envelope.from));
-    let holds_up_others = machine.agenda.parked_under(&between).filter(|key| agenda::is_in_order(key)).nth(1).is_some();
-    machine.agenda.is_half_full && (holds_up_others || !row.is_some_and(agenda::is_parked))
 }

@@ -5,7 +5,7 @@
 //!   It drops the messages that are too [`late`] for their receivers.
 //! - Messages whose [`costs`] would hold up others wait for a turn; see [`backlogging`].
 //! - They leave as the [`effects`] of a decision. [`lifecycle`] adds reactions and claims of unique values, [`calls`]
-//!   checks the calls, and [`chains`] ends loops.
+//!   checks the calls, [`questions`] notes the answers that are to come, and [`chains`] ends loops.
 //!
 //! [`attempts`] counts the calls that are running, and [`awaited_claims`] reports the outcomes of claims.
 //! The sending itself belongs to [`crate::messaging`].
@@ -22,4 +22,5 @@ pub(super) mod late;
 pub(super) mod lifecycle;
 pub(super) mod limits;
 pub mod mailbox;
+pub(super) mod questions;
 pub mod setbacks;

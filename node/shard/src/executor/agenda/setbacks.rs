@@ -1,4 +1,4 @@
-//! Remembers that timers have failed or are held back, or that messages or results were dropped on this replica, because the agenda
+//! Remembers that timers have failed or are held back, or that results were dropped on this replica, because the agenda
 //! keeps no trace of that. The node makes findings of it. Nothing here is stored.
 
 use std::collections::VecDeque;
@@ -16,7 +16,6 @@ const CALLERS_MAX: usize = 16;
 #[derive(Debug, Default)]
 pub struct Setbacks {
     pub failed_timers: Latest,
-    pub dropped_messages: Latest,
     pub dropped_results: Callers,
     pub held_timer: HeldTimer,
     /// A timer that is due again as soon as it has rung must wait a moment. This is the earliest time that such a timer has asked

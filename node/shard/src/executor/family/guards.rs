@@ -2,7 +2,7 @@
 //!
 //! Every removal but a forced one asks the guards of all descendants. Their number has no bound, so a [survey](super::surveys) asks
 //! them beforehand, and the decision asks only those of which the survey is not sure. The entity's own guard is asked by a client's
-//! deletion or erasure. A kind's own decision or expiry overrules it, except that no command erases against it during a call.
+//! deletion or erasure, and by its expiry. A kind's own decision speaks for its guard, except that it erases against it during no wait.
 
 use berth_node_entity::erased::{self, Kind, Rejected, State};
 use berth_node_entity::family::{self, ENTITIES_MAX, Life, NOT_DELETABLE};
@@ -101,7 +101,10 @@ impl Kin<'_> {
                 (None, Some((view, _))) if *key == command.key => {
                     ask((key, &*command.kind, view), command, family::refuse_taking)?
                 }
-                (None, _) if has_room => self.ask_unless_expired(key, command)?,
+                (None, _) if has_room => {
+                    let Seen { kind, view, .. } = self.see(key)?.clone();
+                    ask((key, &*kind, &view), command, family::refuse_taking)?
+                }
                 (None, _) => None,
             };
             if objection.is_some() {
@@ -109,12 +112,6 @@ impl Kin<'_> {
             }
         }
         Ok(None)
-    }
-
-    fn ask_unless_expired(&mut self, key: &EntityKey, command: &Command) -> Result<Option<Objection>, Stop> {
-        let Seen { kind, view, .. } = self.see(key)?.clone();
-        let Some(objection) = ask((key, &*kind, &view), command, family::refuse_taking)? else { return Ok(None) };
-        Ok((!self.has_expired((key, &*kind, &view), command)?).then_some(objection))
     }
 }
 
@@ -143,7 +140,7 @@ pub(in crate::executor) fn check_guards(
 }
 
 /// A script's guard that cannot answer says no. An unreadable entity in Rust is not asked, so that it can be erased.
-fn ask(
+pub(in crate::executor) fn ask(
     (key, kind, view): (&EntityKey, &dyn Kind, &View),
     command: &Command,
     refuse: impl FnOnce(&dyn Kind, Life, &State) -> Result<Option<Rejected>, erased::Error>,

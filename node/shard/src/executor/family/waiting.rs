@@ -1,7 +1,10 @@
-//! Holds back the removals that would drop the result of a call. An entity *waits* while it has a call with an answering command, or
-//! a parked result, for up to [`HOLD_MAX`] after the call. Only the agenda tells that, so none of a kind's code is needed.
+//! Holds back the removals that would drop the result of a call, or the answer to a message. An entity *waits* while it has a call with
+//! an answering command, a [question], or a parked result or answer, each for up to [`HOLD_MAX`]. Only the agenda tells that, so none of
+//! a kind's code is needed.
 //!
 //! A deletion is refused while its entity or a descendant waits, and an expiry is delayed. An erasure only asks the [guards](super::guards).
+
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -19,12 +22,15 @@ use crate::executor::facts::Fact;
 use crate::executor::family::surveys::is_below;
 use crate::executor::undecided::Undecided;
 use crate::executor::verdict::{Change, Relative, Verdict, View};
-use crate::state::agenda::{self, Removal};
+use crate::state::agenda::{self, Removal, question};
+
+/// Time in which calls beyond their deadlines end, and parked results and answers are retried.
+const STEADY_MIN: Duration = Duration::from_mins(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::executor) enum Wait {
     None,
-    /// The last results are in flight, and their records may still be dropped.
+    /// The last results and answers are in flight, and their records may still be dropped.
     Ending,
     Pending,
 }
@@ -50,7 +56,7 @@ pub(in crate::executor) fn check_waiting(
         Wait::Ending => Err(Undecided::Unsettled),
         Wait::Pending if command.is_timer() => Err(effects::ring_again(&basis.shard, command)),
         Wait::Pending if !command.is_heard() => {
-            Err(Undecided::Failed(Code::Unavailable, "an entity that it would remove waits for the result of a call"))
+            Err(Undecided::Failed(Code::Unavailable, "an entity that it would remove waits for a result or an answer"))
         }
         Wait::Pending => {
             let seen = verdict.relatives.drain(..).map(|it| Relative { change: None, timers: None, ..it });
@@ -61,7 +67,7 @@ pub(in crate::executor) fn check_waiting(
     }
 }
 
-/// Has a command decided again, unless it knows exactly which of the overdue entities that it has met are held back by calls.
+/// Has a command decided again, unless it knows exactly which of the overdue entities that it has met are held back by waits.
 pub(in crate::executor) fn check_held<'a>(
     basis: &Basis,
     overdue: impl IntoIterator<Item = &'a EntityKey>,
@@ -69,17 +75,38 @@ pub(in crate::executor) fn check_held<'a>(
 ) -> Result<(), Undecided> {
     let known = command.facts().held();
     let met = known.iter().chain(overdue.into_iter().filter(|key| !known.contains(key)));
-    let held: Vec<_> = met.filter(|key| wait_of_expiry(basis, key) == Wait::Pending).cloned().collect();
-    if held == known { Ok(()) } else { Err(Undecided::Lacks(Fact::Held(held))) }
+    let held: Vec<_> = met.filter(|key| holds_expiry(basis, key)).cloned().collect();
+    if held == known {
+        return Ok(());
+    }
+
+    // Waits count only for a while after the expiry, because each result may lead to another call.
+    let oldest_micros = oldest_micros(basis, basis.present(basis.time.reached()));
+    Err(Undecided::Lacks(Fact::Held { keys: held, oldest_micros }))
 }
 
-/// The wait of one entity, for the calls and results whose keys `counts` accepts.
+/// True if the entity or a descendant waits.
+pub(in crate::executor) fn holds_expiry(basis: &Basis, key: &EntityKey) -> bool {
+    wait_of_expiry(basis, key) == Wait::Pending
+}
+
+/// True if a deletion by this command must wait for the row with this key. That spares the command's own rows, and the parked answers
+/// that could be waiting for the command in turn.
+pub(in crate::executor) fn must_await(command: &Command, key: &Bytes) -> bool {
+    let Some(envelope) = command.envelope() else { return true };
+    let is_own =
+        Some(key) == command.settles() || question::answered_by(envelope).is_some_and(|it| key.starts_with(&it));
+    let is_behind = || key.starts_with(&agenda::parked_between(&envelope.to, &envelope.from));
+    !(is_own || (question::is_parked_answer(key) && (envelope.answers || is_behind())))
+}
+
+/// The wait of one entity, for the rows whose keys `counts` accepts.
 pub(in crate::executor) fn own_wait(basis: &Basis, key: &EntityKey, counts: &dyn Fn(&Bytes) -> bool) -> Wait {
-    let parked = agenda::parked_between(key.as_str(), key.as_str());
+    let parked = [RowSort::Parked.prefix(), key.as_str().as_bytes(), &[0]].concat();
     wait_under(basis, &agenda::calls_of(key), counts).max(wait_under(basis, &parked, counts))
 }
 
-/// A call that the command itself answers counts too.
+/// A call or a question that the command itself answers counts too.
 fn wait_of_expiry(basis: &Basis, key: &EntityKey) -> Wait {
     if planted::is(Bug::ExpiryIgnoresCalls) {
         return Wait::None;
@@ -90,7 +117,7 @@ fn wait_of_expiry(basis: &Basis, key: &EntityKey) -> Wait {
 /// The longest wait among the entities that a verdict removes. [`check_calls`](crate::executor::agenda::calls::check_calls) looks at
 /// those that delete themselves.
 fn wait_of_removals(basis: &Basis, view: &View, command: &Command, verdict: &Verdict) -> Result<Wait, Undecided> {
-    let is_other = |key: &Bytes| Some(key) != command.settles();
+    let is_other = |key: &Bytes| must_await(command, key);
     let mut wait = Wait::None;
 
     for removal in command.changes(view, verdict).filter(Change::removes) {
@@ -127,7 +154,8 @@ fn wait_below(basis: &Basis, key: &EntityKey, is_of: fn(&dyn Kind) -> bool, coun
 }
 
 fn wait_under(basis: &Basis, prefix: &[u8], counts: &dyn Fn(&Bytes) -> bool) -> Wait {
-    let oldest_micros = basis.seams.clock.wall_micros().saturating_sub(HOLD_MAX.as_micros() as u64);
+    let now_micros = basis.time.reached();
+    let recent = oldest_micros(basis, now_micros) + 1..=now_micros;
     let machine = basis.shard.machine();
     let applied = &machine.agenda;
 
@@ -138,20 +166,29 @@ fn wait_under(basis: &Basis, prefix: &[u8], counts: &dyn Fn(&Bytes) -> bool) -> 
             || Removal::since(made_micros, basis.speculation.rows_under(&own)).is_some()
     };
     let is_awaited = |key: &&Bytes| {
-        let call = agenda::awaited_since(key).filter(|made| *made > oldest_micros && counts(key));
-        call.is_some_and(|made| agenda::entity_of(key).is_some_and(|entity| !is_left_over(entity, made)))
+        let since = agenda::awaited_since(key).or_else(|| question::awaited_since(key));
+        since
+            .filter(|since| recent.contains(since) && counts(key))
+            .is_some_and(|made| agenda::entity_of(key).is_some_and(|entity| !is_left_over(entity, made)))
     };
 
     let mut wait = Wait::None;
-    let keys =
-        applied.calls.under(prefix).chain(applied.parked_under(prefix)).chain(basis.speculation.rows_under(prefix));
-    for key in keys.filter(is_awaited) {
+    let stored = applied.calls.under(prefix).chain(applied.calls.questions_under(prefix));
+    for key in stored.chain(applied.parked_under(prefix)).chain(basis.speculation.rows_under(prefix)).filter(is_awaited)
+    {
         if basis.speculation.has_row(key) != Some(false) {
             return Wait::Pending;
         }
         wait = Wait::Ending;
     }
     wait
+}
+
+/// The time up to which waits have run out. None does soon after a step of the clock or a change of the owner, because the work has had
+/// no chance in the time that was skipped.
+fn oldest_micros(basis: &Basis, now_micros: u64) -> u64 {
+    let is_steady = basis.time.steady_time(basis.seams.clock.now()) >= STEADY_MIN;
+    if is_steady { now_micros.saturating_sub(HOLD_MAX.as_micros() as u64) } else { 0 }
 }
 
 /// True for a removed kind that had a guard. That can no longer allow an erasure during a call.

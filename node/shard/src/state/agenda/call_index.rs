@@ -1,5 +1,5 @@
-//! The in-memory index of a shard's calls. Every replica has all keys of the lane, so a new owner knows them at once. Requests stay
-//! in the store.
+//! The in-memory index of a shard's calls and questions. Every replica has all keys of the lane, so a new owner knows them at once.
+//! Requests stay in the store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -31,6 +31,8 @@ pub struct CallIndex {
     removals: BTreeSet<Bytes>,
     /// The incarnation of each mark, by the key of its call.
     marks: BTreeMap<Bytes, u32>,
+    /// The keys of the [questions](super::question).
+    questions: BTreeSet<Bytes>,
     hold: Option<Hold>,
     /// The owner's relay. Its queue is bounded by the rows that are applied before it runs again.
     watcher: Option<mpsc::UnboundedSender<CallChange>>,
@@ -92,6 +94,13 @@ impl CallIndex {
             };
             return;
         }
+        if sort == RowSort::Question {
+            match row {
+                Some(_) => self.questions.insert(Bytes::copy_from_slice(key)),
+                None => self.questions.remove(key),
+            };
+            return;
+        }
         let change = match row {
             _ if sort == RowSort::Hold => {
                 self.hold = row.as_deref().map(Hold::read);
@@ -110,7 +119,8 @@ impl CallIndex {
     }
 
     pub(super) fn of_half(&self, half: Part) -> Self {
-        let mut index = Self { hold: self.hold, ..Self::default() };
+        let questions = self.questions.iter().filter(|key| !is_foreign(key, half)).cloned().collect();
+        let mut index = Self { questions, hold: self.hold, ..Self::default() };
         for (key, bytes) in self.rows.iter().filter(|(key, _)| !is_foreign(key, half)) {
             index.insert(key.clone(), *bytes);
             index.marks.extend(self.marks.get(key).map(|incarnation| (key.clone(), *incarnation)));
@@ -157,10 +167,16 @@ impl CallIndex {
         self.marks.get(key) == Some(&incarnation)
     }
 
-    /// The keys that begin with `prefix`, in order, without those of marks.
+    /// The keys that begin with `prefix`, in order, without those of marks and questions.
     pub fn under<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = &'a Bytes> {
         let from = self.rows.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
         from.map(|(key, _)| key).take_while(move |key| key.starts_with(prefix))
+    }
+
+    /// The keys of the questions that begin with `prefix`, in order.
+    pub(crate) fn questions_under<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = &'a Bytes> {
+        let from = self.questions.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+        from.take_while(move |key| key.starts_with(prefix))
     }
 
     /// The keys of the rows that record a [`Removal`].

@@ -13,7 +13,7 @@ use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::part::{Part, PartId};
 
-use super::back_pressure::{BackPressure, Feeders, Source};
+use super::back_pressure::{BackPressure, Feeders, MESSAGES_MIN, Source};
 use super::backlogs::Backlogs;
 use super::call_index::CallIndex;
 use super::call_rows::is_of_call;
@@ -27,6 +27,7 @@ use super::shape_list::ShapeList;
 use super::tally::Tally;
 use super::timer_mark::TimerMark;
 use super::undeletion::Undeletion;
+use super::widening::Reach;
 use crate::state::agenda::head_cache::HeadCache;
 use crate::state::agenda::pending::Pending;
 use crate::state::extensions::Extensions;
@@ -87,7 +88,9 @@ pub struct Agenda {
     /// True while any node holds more messages than `shard.agenda_max`.
     pub is_congested: bool,
     /// True while this node holds at least half of that.
-    pub is_half_full: bool,
+    pub(crate) is_half_full: bool,
+    /// The sources of the messages that have exceeded a limit since then. Bounded by the messages that were parked for that.
+    stopped: Feeders,
     pub calls: CallIndex,
 }
 
@@ -158,9 +161,7 @@ impl Agenda {
                 None => self.has_new_sweep = true,
             },
             (RowSort::Undeletion, None) => drop(self.undeletions.remove(key)),
-            (RowSort::Hold | RowSort::Call | RowSort::CallMark | RowSort::CallerDeleted | RowSort::CallerErased, _) => {
-                self.calls.apply(sort, change);
-            }
+            _ if sort == RowSort::Hold || RowSort::Call.shares_lane_with(key) => self.calls.apply(sort, change),
             _ => {}
         }
     }
@@ -281,6 +282,7 @@ impl Agenda {
     /// Discards the counts that only an owner keeps. A new owner then passes all due rows to [`Self::count_due_page`].
     pub(crate) fn set_owned(&mut self, is_owned: bool) {
         self.pending.clear();
+        self.stopped = Feeders::default();
         (self.scheduled_micros, self.new_rows, self.lateness) = (None, Vec::new(), Lateness::default());
         self.postponed = is_owned.then(Tally::default);
         self.removed_while_counting = is_owned.then(HashSet::new);
@@ -319,8 +321,25 @@ impl Agenda {
         pending + self.backlogs.bytes() + self.parked.bytes() + self.postponed.as_ref().map_or(0, Tally::bytes)
     }
 
-    /// Adds the sources of the messages that would need more than a minute, in backlogs or on their way to other shards.
+    pub fn set_half_full(&mut self, is_half_full: bool) {
+        self.is_half_full = is_half_full;
+        if !is_half_full {
+            self.stopped = Feeders::default();
+        }
+    }
+
+    /// Notes a message that is parked for a limit. Once room is short, the commands that would send more like it are held back, because
+    /// a full agenda would refuse all senders.
+    pub(crate) fn note_stopped(&mut self, receiver: &EntityKey, envelope: &Envelope) {
+        if self.is_half_full {
+            self.stopped.add(receiver, Source::of(envelope), MESSAGES_MIN, Reach::Similar);
+        }
+    }
+
+    /// Adds the sources of the messages that would need more than a minute, in backlogs or on their way to other shards, and of those
+    /// that a limit [has stopped](Self::note_stopped).
     pub fn add_feeders(&self, feeders: &mut Feeders) {
+        feeders.merge(&self.stopped);
         feeders.merge(&self.lateness.feeders);
         self.pending.values().for_each(|pending| pending.add_feeders(feeders));
     }

@@ -10,7 +10,7 @@ use super::call_rows::is_of_call;
 use super::envelope::{Envelope, key_of};
 
 /// Set in the number of a parked message that is [shelved](shelve). Release 0.7.0 takes it for an ordinary one.
-const SHELVED_PLACE: u128 = 1 << 28;
+pub(super) const SHELVED_PLACE: u128 = 1 << 28;
 
 pub(super) fn sent_key(part: PartId, number: MessageNumber) -> Bytes {
     [RowSort::Sent.prefix(), &part.0.to_be_bytes(), &number.0.to_be_bytes()].concat().into()
@@ -101,6 +101,11 @@ pub fn received_key(part: PartId) -> Vec<u8> {
 /// The entity to which something is due, for which it is set aside, that was erased, or that keeps a sequence number.
 pub fn entity_of(key: &[u8]) -> Option<EntityKey> {
     key_of(std::str::from_utf8(agenda_entity(key)?).ok()?)
+}
+
+/// The sender in the key of a parked message.
+pub(super) fn sender_of_parked(key: &[u8]) -> Option<EntityKey> {
+    key_of(std::str::from_utf8(key.split(|byte| *byte == 0).nth(1)?).ok()?)
 }
 
 /// True if the key names an entity outside `part`. Such a row belongs to another half of a split.

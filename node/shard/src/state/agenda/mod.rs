@@ -15,6 +15,7 @@ mod hold;
 mod index;
 mod keys;
 pub mod pending;
+pub mod question;
 mod received;
 mod renewal_mark;
 mod sending;

@@ -65,8 +65,12 @@ impl Shard {
     /// The unique fields of a kind of `registry`, as all owners of the cluster claim them.
     pub(crate) fn unique_fields(&self, registry: &Registry, kind: &str) -> Option<Arc<UniqueFields>> {
         let fields = registry.unique_fields(kind)?;
-        let has_instants = self.state.program.version().allows(ClusterVersion::UNIQUE_INSTANTS);
-        Some(if has_instants { fields } else { fields.by_spelling() }.clone())
+        Some(if self.allows(ClusterVersion::UNIQUE_INSTANTS) { fields } else { fields.by_spelling() }.clone())
+    }
+
+    /// True if the cluster has committed the version of this gate.
+    pub(crate) fn allows(&self, gate: ClusterVersion) -> bool {
+        self.state.program.version().allows(gate)
     }
 
     /// What the kind's stored values must have been claimed for. It also changes with each recovery, which may lose claims.

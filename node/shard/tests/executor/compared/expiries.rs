@@ -234,11 +234,13 @@ async fn calls_hold_expiries() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_guards_below_hold_expiries() {
+async fn only_guards_above_hold_no_expiry() {
     // The entity that expires, the guards of the inn, the room and the bed, and the answer to a command afterwards.
     let cases = [
-        (BED, ["always", "always", "always"], "id-retired"),
-        (ROOM, ["always", "always", "never"], "id-retired"),
+        (BED, ["always", "always", "never"], "id-retired"),
+        (ROOM, ["always", "never", "never"], "id-retired"),
+        (BED, ["never", "never", "always"], "0 results"),
+        (ROOM, ["never", "always", "never"], "0 results"),
         (ROOM, ["never", "never", "always"], "0 results"),
         (INN, ["never", "never", "always"], "0 results"),
     ];
@@ -248,7 +250,7 @@ async fn only_guards_below_hold_expiries() {
         assert_eq!(both.take(touch("server", early)).await, answer, "{early} {guards:?}");
 
         both.take(wait(100)).await;
-        assert_eq!(both.take(touch("server", INN)).await, "id-retired", "the bed has expired itself");
+        assert_eq!(both.take(touch("server", INN)).await, "0 results", "{early} {guards:?}");
     }
 }
 
@@ -264,7 +266,7 @@ async fn results_reach_entities_that_are_held() {
 #[tokio::test(start_paused = true)]
 async fn ever_new_calls_hold_an_expiry_for_a_day() {
     let mut both = Both::new().await;
-    for step in [open(TICKET, 1, "always"), pay(TICKET), wait(HOLD_MAX.as_secs() - 9), pay(TICKET), end_call(TICKET)] {
+    for step in [open(TICKET, 1, "never"), pay(TICKET), wait(HOLD_MAX.as_secs() - 9), pay(TICKET), end_call(TICKET)] {
         both.take(step).await;
     }
     assert_eq!(both.take(touch("server", TICKET)).await, "1 results");

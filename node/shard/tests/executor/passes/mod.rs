@@ -1,7 +1,7 @@
 //! Takes every background job through a failover, a split, a full disk and a wrong clock. [`table`] has their work.
 
 mod kinds;
-mod node;
+pub(crate) mod node;
 mod table;
 
 use std::time::Duration;

@@ -204,9 +204,9 @@ impl Node {
 }
 
 #[derive(Debug)]
-struct SetClock {
-    right: Arc<dyn Clock>,
-    ahead_micros: AtomicU64,
+pub(crate) struct SetClock {
+    pub(crate) right: Arc<dyn Clock>,
+    pub(crate) ahead_micros: AtomicU64,
 }
 
 impl Clock for SetClock {
