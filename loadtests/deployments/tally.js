@@ -9,7 +9,7 @@ export default kind({
   // `shape` is the state version in which the state was written, and `migrations` has those that it was migrated to.
   state: t.object({ shape: t.integer(), total: t.integer(), migrations: t.array(t.integer()) }),
   initial: { shape: stateVersion, total: 0, migrations: [] },
-  migrate: (old) => ({ ...old, shape: stateVersion, migrations: [...old.migrations, stateVersion] }),
+  migrate: (old) => ({ ...old, shape: Math.max(old.shape, stateVersion), migrations: [...old.migrations, stateVersion] }),
   indexes: [{ on: ["shape"], with: ["total"] }],
   commands: { add: t.object({}) },
   events: { added: t.object({}) },

@@ -200,14 +200,14 @@ impl Indexes {
         rows
     }
 
-    /// The names of the indexes that would mark this entity as unreadable, and so stop the queries of decisions.
-    pub fn omitting(&self, id: &str, state: Option<&State>) -> Vec<&str> {
-        if self.declared.iter().all(|index| index.name.is_none()) {
+    /// The indexes that would mark this entity as unreadable, so that the queries fail which it might match.
+    pub fn omitting(&self, id: &str, state: Option<&State>) -> Vec<&Declared> {
+        if !self.declared.iter().any(Declared::needs_trial) {
             return Vec::new();
         }
 
         let marks = self.rows(id, 0, 0, state).into_iter().filter(|(_, row)| row.key.first() == Some(&UNREADABLE));
-        marks.filter_map(|(place, _)| self.declared[place].name.as_deref()).collect()
+        marks.map(|(place, _)| &self.declared[place]).collect()
     }
 
     /// The field for whose value an index marks this entity as unreadable. If its rows are too large, that is its longest array.
@@ -340,6 +340,16 @@ impl Declared {
 
         Condition::all_hold(&plain, value)
             && field.collation().is_none_or(|it| Condition::all_hold(&collated, &it.apply(value.as_bytes())))
+    }
+
+    /// False if it has rows for every readable state, and no decision queries it.
+    pub fn needs_trial(&self) -> bool {
+        self.name.is_some() || self.has_arrays() || !self.checks.is_empty()
+    }
+
+    /// Its name, or else the fields of `on`, as in `status+tags`.
+    pub fn label(&self) -> String {
+        self.name.clone().unwrap_or_else(|| self.definition.on.join("+").replace("[]", ""))
     }
 
     fn has_arrays(&self) -> bool {

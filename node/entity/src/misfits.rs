@@ -52,6 +52,10 @@ impl Checks {
         each.collect::<Vec<_>>().concat()
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(crate) fn find(&self, fields: &Fields) -> Option<Misfit> {
         self.0.iter().filter_map(|check| check.find(fields)).max()
     }

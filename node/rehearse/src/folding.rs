@@ -112,6 +112,10 @@ impl Fault {
                 "the summary of the removed events {}; raise STATE_VERSION, and convert it in upcast_state",
                 misfit(message)
             ),
+            erased::Error::EarlyTime { function, .. } => format!(
+                "`{function}` names a time before March 1973, so commands would fail; a Timestamp counts microseconds, and None \
+                 means never"
+            ),
             _ if event_type.is_empty() => "the state cannot be written as JSON".to_owned(),
             _ if description["events"].get(&*event_type).is_none() => {
                 format!("this release has no event {event_type:?}; keep it, or convert it in upcast")

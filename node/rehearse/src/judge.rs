@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use berth_node_entity::erased::{Kind, State};
-use berth_node_entity::script::{Loss, Losses, ScriptKind};
+use berth_node_entity::erased::{Error, Kind, State};
+use berth_node_entity::script::{Loss, Losses, Migrate, ScriptKind};
 use berth_node_shard::executor::migration_step::{Step, replayable};
 use berth_node_storage::store::{EventsPage, StoredEvent};
 use berth_shared::ids::Version;
@@ -16,6 +16,7 @@ pub use crate::check::protections::{DELETABLE, LATER_EXPIRY};
 pub use crate::disclosure::Conversion;
 pub use crate::folding::{Fault, Folded};
 pub use crate::outline::Outline;
+use crate::overwriting::Migration;
 pub use crate::renames::outlines;
 use crate::{difference, dropped};
 
@@ -28,8 +29,6 @@ pub struct Case<'a> {
     pub results: [&'a Folded; 2],
     /// True if nodes would replace the state by one of another version or shape.
     pub is_converted: bool,
-    /// True if a value counts as dropped even though another one has taken its place.
-    pub counts_replaced: bool,
     /// The running release has run its timers up to this time.
     pub served_until_micros: u64,
     /// The new release begins at this time, which is not earlier.
@@ -41,6 +40,8 @@ pub struct Case<'a> {
 pub struct Harm {
     /// The pointers of the values that the new state has nowhere, with `*` for keys and positions. Each has an example.
     pub dropped: BTreeMap<String, String>,
+    /// Likewise for those that other values have replaced, as after a conversion. Each has an exact pointer and an example.
+    pub(crate) replaced: BTreeMap<String, (String, String)>,
     /// The values of unique fields that are claimed only in the background, by their fields.
     pub unclaimed: BTreeMap<String, String>,
     pub timer: Option<Shift>,
@@ -97,7 +98,9 @@ pub fn harm(case: &Case<'_>) -> Harm {
 
     if case.is_converted {
         let states = [(&old, before.stored_forms()), (&new, Forms::new(after.state_schema()))];
-        harm.dropped = dropped::values(states, case.counts_replaced);
+        let missing = dropped::values(states);
+        harm.dropped = missing.gone;
+        harm.replaced = missing.replaced;
     }
 
     for field in after.unique.iter().flatten() {
@@ -106,6 +109,24 @@ pub fn harm(case: &Case<'_>) -> Harm {
         harm.unclaimed.extend(unclaimed.map(|value| (field.clone(), value)));
     }
     harm
+}
+
+/// Counts the replaced values as dropped on which the result of a function `migrate` does not depend. It fails only if no script can
+/// run now.
+pub fn add_overwritten(harm: &mut Harm, case: &Case<'_>, script: &ScriptKind, stored: &State) -> Result<(), Error> {
+    // A value that events give anew may well differ.
+    if harm.replaced.is_empty() || script.definition().migrate != Migrate::Function {
+        return Ok(());
+    }
+
+    let states = case.results.map(Folded::parse);
+    let migration = Migration { script, stored, states: states.each_ref(), forms: case.outlines[0].stored_forms() };
+    for (place, (pointer, example)) in &harm.replaced {
+        if migration.ignores(pointer)? {
+            harm.dropped.insert(place.clone(), example.clone());
+        }
+    }
+    Ok(())
 }
 
 /// The values that a stored state loses without a migration, each with its pointer.

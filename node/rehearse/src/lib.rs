@@ -40,6 +40,7 @@ pub mod judge;
 mod leaves;
 mod neighbour;
 mod outline;
+mod overwriting;
 pub mod pages;
 mod pointer;
 mod previous;

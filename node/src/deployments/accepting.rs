@@ -13,7 +13,9 @@ use bytes::Bytes;
 use super::questions::Question;
 use super::{Deployments, answers, review};
 use crate::config::Config;
-use crate::entity::script::{Cause, Change, Deployment, Failure, History, Host, Manifest, RUNTIME, Terms, is_guarded};
+use crate::entity::script::{
+    Cause, Change, Deployment, Failure, History, Host, Manifest, Modules, RUNTIME, Terms, is_guarded,
+};
 use crate::entity::{Registry, family};
 use crate::maintenance::tombstones;
 use crate::rehearse;
@@ -103,6 +105,7 @@ impl Case {
             }
             changes.extend(Change::of_files(modules, &proposal.modules));
             changes.extend(Change::of_guards(modules, &proposal.modules));
+            changes.extend(self.lost_retries(modules, &manifest));
             changes.extend(self.remarks(before, &manifest, restores));
         }
         let id = DeploymentId {
@@ -173,6 +176,29 @@ impl Case {
             }
         }
         warnings
+    }
+
+    /// Code without guards is from before release 0.8.0, and repeats every call. Which calls of its successor have a key shows only when
+    /// they are made, so each of their endpoints must have chosen, or somebody must accept the loss.
+    fn lost_retries(&self, serving: &Modules, manifest: &Manifest) -> Vec<Change> {
+        if is_guarded(serving) || !is_guarded(&self.submission.proposal.modules) {
+            return Vec::new();
+        }
+
+        let has_chosen = |name: &str| self.config.endpoints.get(name).is_some_and(|it| it.key_header.is_some());
+        let kept = |name: &str| manifest.kinds.get(name).is_some_and(|kind| !kind.is_removed);
+        let mut changes = Vec::new();
+        for kind in self.previous.registry.iter().filter(|kind| kind.script().is_some() && kept(kind.name())) {
+            for endpoint in kind.endpoints().iter().filter(|name| !has_chosen(name)) {
+                let text = format!(
+                    "a POST or PATCH to {endpoint} without `key` would no longer be repeated once it may have arrived, and would \
+                     end as `unknown`. If the service recognizes repetitions, give such calls a `key`, or set `key_header` in \
+                     [endpoints.{endpoint}]"
+                );
+                changes.push(Change::to_accept(kind.name(), &format!("retries/{endpoint}"), text));
+            }
+        }
+        changes
     }
 
     /// The changes that concern the whole deployment.

@@ -164,8 +164,8 @@ impl Answer<'_> {
     fn of_indexes(&self) -> Vec<Change> {
         self.each(&self.question.count_of_member(self.kind, ""), |index, entities| {
             let text = format!(
-                "the index {index} would omit {entities}, because an array is too large or a value has the wrong type. All \
-                 commands that query it in their families would get 503"
+                "the index {index} would omit {entities}, because an array is too large or a value has the wrong type. The \
+                 queries that they might match would fail, and so would the commands that query it in their families"
             );
             (format!("indexes/{index}"), text)
         })

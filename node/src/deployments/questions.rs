@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use crate::entity::Registry;
 use crate::entity::family;
 use crate::entity::script::{Loss, Losses, Migrate, ScriptKind, Terms};
-use crate::rehearse::judge::{self, Conversion};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Question {
@@ -24,7 +23,7 @@ pub(super) enum Question {
     Guard,
     /// Whether the first child kind retires ids.
     Retiring,
-    /// Whether the entities that need no migration fit into the named indexes.
+    /// Whether the entities that need no migration fit into the indexes.
     Indexes,
     /// Whether a newly unique field has values.
     Unique,
@@ -80,7 +79,7 @@ impl Question {
                 all.push((name, Self::Unique));
             }
             if old.state_version() == new.state_version()
-                && !named_indexes(after, name).is_subset(&named_indexes(before, name))
+                && !tried_indexes(after, name).is_subset(&tried_indexes(before, name))
             {
                 all.push((name, Self::Indexes));
             }
@@ -93,7 +92,7 @@ impl Question {
             let [old, new] = [old, new].map(ScriptKind::definition);
             if new.state_version > 0 && new.migrate != Migrate::None {
                 all.push((name, Self::Migration));
-                all.extend(may_disclose(name, [before, after]).then_some((name, Self::Undeletion)));
+                all.push((name, Self::Undeletion));
             }
             if !Losses::between(old, new).is_empty() {
                 all.push((name, Self::Values));
@@ -150,9 +149,10 @@ impl Question {
     }
 }
 
-/// True if a migration from the serving kind to the proposed one can give anything away.
-fn may_disclose(kind: &str, kinds: [&Registry; 2]) -> bool {
-    judge::outlines(kind, kinds).is_some_and(|[before, after]| Conversion::may_disclose(&before, &after))
+/// The hashes of the kind's indexes that may omit entities, and whether decisions can query each.
+fn tried_indexes(kinds: &Registry, kind: &str) -> BTreeSet<(u64, bool)> {
+    let all = kinds.indexes(kind).into_iter().flat_map(|indexes| indexes.iter());
+    all.filter(|index| index.needs_trial()).map(|index| (index.hash, index.name.is_some())).collect()
 }
 
 /// The hashes of the kind's indexes that decisions can query.

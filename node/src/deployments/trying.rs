@@ -32,6 +32,7 @@ pub(super) struct Search {
     proposed: Arc<dyn Kind>,
     /// Of the serving kind, and of the proposed one.
     outlines: Arc<[Outline; 2]>,
+    serving_indexes: Option<Arc<Indexes>>,
     /// Those of the proposed kind.
     indexes: Option<Arc<Indexes>>,
     losses: Arc<Losses>,
@@ -65,6 +66,7 @@ impl Search {
             serving: old.clone(),
             proposed: new.clone(),
             outlines: Arc::new(judge::outlines(kind, [serving, proposed])?),
+            serving_indexes: serving.indexes(kind).cloned(),
             indexes: proposed.indexes(kind).cloned(),
             losses: Arc::new(losses),
             until,
@@ -173,11 +175,16 @@ impl Search {
             Some(script) => judge::migrated(script, stored, read)?.map_err(|fault| fault.error)?,
             None => stored.clone(),
         };
-        let harm = self.harm(stored, &state)?;
+        let harm = match self.question {
+            // It may have missed several migrations, so it is compared with the state in which it would return now.
+            Question::Undeletion => self.harm(&self.served(stored, read)?, &state)?,
+            _ => self.harm(stored, &state)?,
+        };
 
         let (question, kind) = (self.question, self.kind());
         let of_member = |member: &str| question.count_of_member(kind, member);
-        let omitting = || self.indexes.iter().flat_map(|it| it.omitting(key.id(), Some(&state))).map(of_member);
+        let omitting = || self.omitting(key, [stored, &state]).into_iter().map(|label| of_member(&label));
+        let losses = harm.dropped.keys().map(|pointer| Question::Migration.count(kind, Tally::Dropped) + pointer);
         let (rewritten, newly_unique): (Vec<_>, Vec<_>) =
             harm.unclaimed.keys().map(String::as_str).partition(|field| self.outlines[0].may_be_unique(field));
 
@@ -200,12 +207,11 @@ impl Search {
                 (Tally::Fine, lost.map(|(loss, pointer)| question.count(kind, Tally::Lost(loss)) + &pointer).collect())
             }
             Question::Migration => {
-                let losses = harm.dropped.keys().map(|pointer| question.count(kind, Tally::Dropped) + pointer);
                 let rewritten = rewritten.first().map(|_| question.count(kind, Tally::Rewritten));
                 let disclosed = self.disclosures(stored, &state, read)?;
                 (Tally::Fine, losses.chain(rewritten).chain(omitting()).chain(disclosed).collect())
             }
-            Question::Undeletion => (Tally::Fine, self.disclosures(stored, &state, read)?),
+            Question::Undeletion => (Tally::Fine, losses.chain(self.disclosures(stored, &state, read)?).collect()),
             Question::Indexes => (Tally::Fine, omitting().collect()),
             Question::Unique => (Tally::Fine, newly_unique.into_iter().map(of_member).collect()),
             _ => (Tally::Fine, Vec::new()),
@@ -225,17 +231,38 @@ impl Search {
             return Ok(Vec::new());
         };
 
-        // Users get what the serving code makes of a state that its pass has not reached yet.
-        let served = match judge::migrated(serving, stored, read)? {
-            Err(fault) if fault.error.is_passing() => return Err(Stop::Unfinished),
-            served => served.unwrap_or_else(|_| stored.clone()),
-        };
+        let served = self.served(stored, read)?;
         let states = [serving.state_json(&served)?, proposed.state_json(migrated)?];
         let states = states.map(|json| serde_json::from_slice(&json).unwrap_or_default());
 
         let conversion = Conversion { outlines, states: states.each_ref(), script: Some((proposed, stored)) };
         let count = Question::Migration.count(self.kind(), Tally::Disclosed);
         Ok(conversion.disclosures()?.into_keys().map(|subject| format!("{count}{subject}")).collect())
+    }
+
+    /// The state that the serving code makes of one which its pass has not reached. `read` is as for [`judge::migrated`]. Blocks.
+    fn served(
+        &self,
+        stored: &State,
+        read: impl FnMut(Version) -> Result<Option<EventsPage>, Stop>,
+    ) -> Result<State, Stop> {
+        let Some(serving) = self.serving.script() else { return Ok(stored.clone()) };
+        match judge::migrated(serving, stored, read)? {
+            Err(fault) if fault.error.is_passing() => Err(Stop::Unfinished),
+            served => Ok(served.unwrap_or_else(|_| stored.clone())),
+        }
+    }
+
+    /// The labels of the proposed indexes that omit the entity. One without a name does not count if it omits the entity already.
+    fn omitting(&self, key: &EntityKey, [stored, migrated]: [&State; 2]) -> Vec<String> {
+        let mut labels = Vec::new();
+        for index in self.indexes.iter().flat_map(|it| it.omitting(key.id(), Some(migrated))) {
+            let mut before = self.serving_indexes.iter().flat_map(|it| it.omitting(key.id(), Some(stored)));
+            if index.name.is_some() || !before.any(|it| it.definition == index.definition) {
+                labels.push(index.label());
+            }
+        }
+        labels
     }
 
     /// True if the entity waits for a call of its own, and the proposed guard objects. It does not look at descendants. Blocks.
@@ -273,15 +300,21 @@ impl Search {
             _ => {}
         }
 
-        Ok(judge::harm(&Case {
+        let case = Case {
             outlines: self.outlines.each_ref(),
             results: [&old, &new],
             // The schema of a state that an earlier migration has left behind is not known.
             is_converted: serving.script().is_some_and(|script| !script.is_outdated(stored)),
-            counts_replaced: false,
             served_until_micros: now_micros,
             start_micros: now_micros,
-        }))
+        };
+        let mut harm = judge::harm(&case);
+        if let Some(script) = proposed.script().filter(|script| script.is_outdated(stored))
+            && matches!(self.question, Question::Migration | Question::Undeletion)
+        {
+            judge::add_overwritten(&mut harm, &case, script, stored)?;
+        }
+        Ok(harm)
     }
 
     pub(super) fn count(&self, counts: &mut Counts, tally: Tally, example: &str) {

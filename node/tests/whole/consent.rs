@@ -1,5 +1,6 @@
 //! A deployment gives end users no more of the stored data until somebody accepts that by name, and it must have guards.
 
+use berth_node::config::EndpointConfig;
 use berth_node::entity::script::{GUARDED_SOURCE, STRICT_MODULE};
 use berth_shared::auth;
 use berth_shared::views::release_view::Proposal;
@@ -84,7 +85,8 @@ async fn each_new_access_has_a_name() {
         (filling("new Date(old.born).getUTCMonth()"), "state/extra"),
         (filling("old.boss.match(/^key:(.*)/)[1]"), "state/extra"),
     ] {
-        let answer = shop.admin("PUT", "/v1/deployment", &slip(&more)).await;
+        // Some of these migrations also overwrite a value.
+        let answer = shop.admin("PUT", "/v1/deployment", &accepting(slip(&more), "slip/drop")).await;
         let refusal = answer.json()["detail"].take();
         let names: Vec<_> = refusal.as_str().unwrap_or_default().split("pass --accept slip/").skip(1).collect();
         assert_eq!((answer.status, names), (422, vec![name]), "{more}");
@@ -103,8 +105,7 @@ async fn harmless_releases_need_no_consent() {
         format!("shownState: [], access: [{OWNER}.shows({{ state: ['title'] }})]"),
         "access: [allow.read({ in: 'owner' }, { claim: 'role', value: 'staff' })]".to_owned(),
         "stateVersion: 1, migrate: 'replay'".to_owned(),
-        "stateVersion: 1, migrate: (old) => ({ ...old, born: new Date(old.born).toISOString(), title: 'Slip' })"
-            .to_owned(),
+        "stateVersion: 1, migrate: (old) => ({ ...old, born: new Date(old.born).toISOString() })".to_owned(),
         filling("old.title.toUpperCase()"),
         filling("420000"),
     ] {
@@ -412,4 +413,27 @@ async fn only_a_rollback_may_lack_guards() {
     shop.deploy(next).await;
     assert!(shop.deploy(slip("")).await.contains("these files lack guards"));
     store_slip(&shop).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_lose_their_retries_only_with_consent() {
+    let shop = Shop::start(|config| {
+        for (name, key_header) in [("mail", None), ("bank", Some("idempotency-key".to_owned()))] {
+            let endpoint = EndpointConfig { url: "http://provider".to_owned(), key_header, ..Default::default() };
+            config.endpoints.insert(name.to_owned(), endpoint);
+        }
+    })
+    .await;
+    let release = |note: &str| slip(&format!("endpoints: ['mail', 'bank'] /* {note} */"));
+    let guarded = |note: &str| {
+        let mut release = release(note);
+        release["modules"][STRICT_MODULE] = json!(GUARDED_SOURCE);
+        release
+    };
+    shop.deploy(release("of 0.7.0")).await;
+
+    assert_eq!(consents(&shop, guarded("first")).await, ["slip/retries/mail"]);
+    shop.refuses(guarded("first"), "set `key_header` in [endpoints.mail]").await;
+    shop.deploy(accepting(guarded("first"), "slip/retries")).await;
+    assert_eq!(consents(&shop, guarded("second")).await, [""; 0]);
 }

@@ -109,6 +109,73 @@ async fn a_forgotten_field_needs_consent() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn lost_items_and_overwritten_values_need_consent() {
+    let fields = "phone: t.optional(t.string()), stock: t.optional(t.record(t.integer())), \
+                  lines: t.optional(t.array(t.object({ sku: t.string() }))), size: t.optional(t.enum(['s', 'm', 'l']))";
+    let shop = serving(order(fields, "")).await;
+    let lines = json!([{ "sku": "tea" }, { "sku": "jam" }]);
+    shop.put("b", json!({ "phone": "555", "stock": { "x": 7, "y": 7 }, "lines": lines, "size": "l" })).await;
+
+    for (change, dropped) in [
+        ("lines: it.lines.slice(1)", Some("lines/sku")),
+        ("stock: { x: it.stock.x }", Some("stock")),
+        ("phone: it.phoen ?? 'unknown'", Some("phone")),
+        ("lines: it.lines.map((line) => ({ sku: line.skuu ?? 'none' }))", Some("lines/sku")),
+        ("phone: `+1 ${it.phone}`, n: it.n * 100", None),
+        ("lines: it.lines.map(({ sku }) => ({ sku: sku.toUpperCase() })).toReversed()", None),
+        ("stock: { X: it.stock.x, Y: it.stock.y }", None),
+        ("size: it.size === 'm' ? 's' : 'm'", None),
+    ] {
+        let migrate =
+            format!("({{ profile: it }}) => ({{ profile: it.phone === undefined ? it : {{ ...it, {change} }} }})");
+        let expected = dropped.map(|place| format!("order/drop/profile/{place}"));
+        let release = order(fields, &format!("stateVersion: 1, migrate: {migrate}"));
+        assert_eq!(consents(&shop, release).await, Vec::from_iter(expected), "{change}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleted_entities_lose_no_value_without_consent() {
+    let phone = "phone: t.optional(t.string())";
+    let release = |version: u32, profile: &str| {
+        order(
+            phone,
+            &format!("{NO_USERS}, stateVersion: {version}, migrate: ({{ profile }}) => ({{ profile: {profile} }})"),
+        )
+    };
+    let shop = serving(order(phone, NO_USERS)).await;
+    shop.put("b", json!({ "phone": "555" })).await;
+    assert!(shop.0.ask("DELETE", "/v1/entities/order/b", &[], "").await.status < 300);
+
+    // The second time, the entity has missed a migration.
+    for version in [1, 2] {
+        assert_eq!(consents(&shop, release(version, "{ n: profile.n }")).await, ["order/drop/profile/phone"]);
+        shop.deploy(release(version, "profile")).await;
+    }
+    shop.deploy(accepting(release(3, "{ n: profile.n }"), "order/drop")).await;
+    assert_eq!(consents(&shop, release(3, "{ n: profile.n /* later */ }")).await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn unnamed_indexes_omit_entities_only_with_consent() {
+    let release = |more: &str| order("tags: t.optional(t.array(t.integer()))", more);
+    let index = "indexes: [{ on: ['profile.tags[]'] }]";
+    let shop = serving(release("")).await;
+    assert_eq!(consents(&shop, release(index)).await, [""; 0]);
+
+    shop.put("b", json!({ "tags": Vec::from_iter(0..257) })).await;
+    assert_eq!(consents(&shop, release(index)).await, ["order/indexes/profile.tags"]);
+    shop.deploy(accepting(release(index), "order/indexes")).await;
+
+    let migrating = |profile: &str| {
+        release(&format!("{index}, stateVersion: 1, migrate: ({{ profile }}) => ({{ profile: {profile} }})"))
+    };
+    assert_eq!(consents(&shop, migrating("profile")).await, [""; 0], "the index omits it already");
+    let growing = migrating("{ ...profile, tags: [...Array(257).keys()] }");
+    shop.refuses(growing, "would omit 1 of the tried entities, such as order/a").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn rollbacks_name_the_nested_fields_in_use() {
     let later = order("gift: t.boolean({ default: false })", "initial: { profile: { n: 0, gift: false } }");
     let shop = serving(order("", "")).await;

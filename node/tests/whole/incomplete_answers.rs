@@ -47,7 +47,7 @@ async fn an_oversized_entity_fails_only_the_queries_that_it_matches() {
     shop.deploy(release("")).await;
     put(&shop, "own", "tea", USER, 0).await;
     put(&shop, "large", "all", "key:bob", 300).await;
-    shop.deploy(release(INDEXES)).await;
+    shop.deploy(accepting(release(INDEXES), "room/indexes")).await;
 
     assert_eq!(statuses(&shop, "key:bob", "", &[]).await, [422; 2]);
     assert_eq!(statuses(&shop, "key:bob", "&where=topic:eq:tea", &[]).await, [200; 2]);

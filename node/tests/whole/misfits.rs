@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::rollbacks::{Shop, order};
+use crate::rollbacks::{Shop, accepting, order};
 
 /// The orders have the optional field `v` of this type, which is indexed alone and beside `n`.
 fn release(field: &str) -> Value {
@@ -40,7 +40,7 @@ async fn values_of_a_rolled_back_type_fail_their_totals() {
         shop.put("bad", json!({ "v": bad })).await;
         assert_eq!(get(&shop, "entities/order?order=profile.v").await["unreadable"], Value::Null, "{wide}");
 
-        shop.deploy(release(narrow)).await;
+        shop.deploy(accepting(release(narrow), "order/indexes")).await;
         let path = format!("totals/order?{total}=profile.v");
         let totals = get(&shop, &format!("{path}&partial=true")).await;
         let group = &totals["groups"][0];
@@ -77,7 +77,7 @@ async fn text_becomes_a_time_with_a_migration_or_a_warning() {
     shop.refuses(release("t.time()"), "state.profile.v is a t.time() now").await;
 
     // Release 0.3.0 takes this change, and lets `evolve` store any text there.
-    let changes = shop.deploy(release("t.string({ format: 'date-time' })")).await;
+    let changes = shop.deploy(accepting(release("t.string({ format: 'date-time' })"), "order/indexes")).await;
     assert!(changes.contains("the indexed field profile.v becomes a time"), "{changes}");
     shop.put("d", json!({ "v": "never" })).await;
     let page = get(&shop, "entities/order?where=profile.v:eq:never").await;

@@ -135,7 +135,7 @@ async fn findings_name_omitted_entities_and_fields() {
     let release = |more| order("tags: t.optional(t.array(t.integer()))", more);
     shop.deploy(release("")).await;
     shop.put("a", json!({ "tags": (0..400).collect::<Vec<u32>>() })).await;
-    shop.deploy(release(index)).await;
+    shop.deploy(accepting(release(index), "order/indexes")).await;
 
     for (count, is_named) in [(300, true), (3, false)] {
         shop.put("a", json!({ "tags": (0..count).collect::<Vec<u32>>() })).await;

@@ -237,7 +237,7 @@ async fn a_migration_gets_only_unchanged_defaults_after_a_rollback() {
 
         for other in ["tax: t.integer({ default: 7 })", "tax: t.integer()"] {
             let changes = shop.deploy(with(lines(other, &more), "dryRun", json!(true))).await;
-            for text in ["gets no default for state.profile.lines[].tax", "fails for 1 of 2"] {
+            for text in ["may get states without state.profile.lines[].tax", "fails for 1 of 2"] {
                 assert!(changes.contains(text), "{text}: {changes}");
             }
         }

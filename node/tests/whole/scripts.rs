@@ -242,7 +242,7 @@ async fn a_command_migrates_what_the_pass_has_left() {
     let cluster = start(1, &list(""), |_| {}).await;
     post(&cluster, "list/a/add", json!({ "n": 1 })).await;
     // It passes the deployment's two trials with a state that is not due, and then fails for the pass and for the first command.
-    let migrate = "migrate(old) { if (++calls < 3) return { all: ['rang'] }; if (calls < 5) throw new Error('not yet'); \
+    let migrate = "migrate(old) { if (++calls < 3) return { all: [...old.all, 'rang'] }; if (calls < 5) throw new Error('not yet'); \
                    return { all: ['new', ...old.all] }; }";
     let due = "due: ({ all }) => (all.includes('rang') ? null : { at: 0, command: 'add', body: { n: 'rang' } })";
     deploy(&cluster, &list(&format!("stateVersion: 1, {migrate}, {due}"))).await;

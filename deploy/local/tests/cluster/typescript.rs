@@ -105,7 +105,8 @@ async fn deploys_migrates_and_removes(local: &Local, source: &str) {
     let (code, errors) = refused(&[&deploy[..], &["--accept", "seat/migrate"]].concat()).await;
     assert!(code == Some(1) && errors.contains("for 1 of the entities of seat (seat/a1: seat.ts:16:"), "{errors}");
     with(r#"stateVersion: 1, migrate: (old) => ({ ...old, status: "sold", until: null }),"#).unwrap();
-    assert!(printed(&deploy).await.starts_with("Deployment 4 serves seat."));
+    let accepting = [&deploy[..], &["--accept", "seat/drop"]].concat();
+    assert!(printed(&accepting).await.starts_with("Deployment 4 serves seat."));
     assert_eq!(local.gateway().await.get("/v1/entities/seat/a1").await.json()["state"]["status"], "sold");
 
     fs::write(&seat, source.replace(r#"name: "seat""#, r#"name: "chair""#)).unwrap();

@@ -222,8 +222,8 @@ fn lost_defaults(before: &Definition, after: &Definition) -> Option<String> {
     let lost: Vec<_> = all.iter().filter(|field| !kept.contains(field)).map(Filled::path).collect();
     (after.state_version > version && !lost.is_empty()).then(|| {
         format!(
-            "the migration gets no default for {}, which the serving code does not require. If the migration expects one, first \
-             deploy the release that has it",
+            "`migrate` may get states without {}, because the serving code has no default for that any more. Handle the missing \
+             value, as with `??`, or first deploy the release that has the default",
             lost.join(", ")
         )
     })

@@ -76,7 +76,11 @@ pub fn new_access(before: &Registry, after: &Registry, terms: &Terms) -> Vec<Cha
                 _ if needs_consent => Change::to_accept(kind, &exposure.name, exposure.text),
                 _ if is_new => continue,
                 Reach::Family | Reach::Later => Change::warning(kind, exposure.text),
-                Reach::Stored | Reach::Hidden | Reach::Undeclared => Change::note(kind, exposure.text),
+                Reach::Stored => Change::note(kind, exposure.text),
+                Reach::Hidden | Reach::Undeclared => Change::note(
+                    kind,
+                    format!("{}; that uncovers no stored value, so it needs no consent", exposure.text),
+                ),
             });
         }
     }

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use berth_node_entity::erased::{self, STATE_BYTES_MAX, State};
+use berth_node_entity::indexes::Declared;
 use berth_node_entity::script::Migrate;
 use berth_node_entity::shape::Fit;
 use berth_shared::key::EntityKey;
@@ -60,7 +61,7 @@ impl Walk<'_> {
             state.iter().for_each(|state| checks.find_broken_refinements((plan, script), key, state));
         }
         if !is_deleted {
-            checks.find_omissions(key, state.as_ref().ok());
+            checks.find_omissions(plan, key, state.as_ref().ok());
         }
         let now = match state.and_then(|state| folding::finish(&*plan.kind, &state, is_deleted)) {
             Ok(now) => now,
@@ -100,11 +101,14 @@ impl Walk<'_> {
                 outlines: [outline, &plan.outline],
                 results: [old, &now],
                 is_converted,
-                // A value that events give anew may well differ. Only a function `migrate` replaces one by itself.
-                counts_replaced: plan.kind.script().is_some_and(|it| it.definition().migrate == Migrate::Function),
                 served_until_micros: self.timers.now_micros,
                 start_micros: self.timers.now_micros.max(checks.now_micros),
             });
+            // A value that events give anew may well differ. Only a function `migrate` replaces one by itself.
+            if plan.kind.script().is_some_and(|it| it.definition().migrate == Migrate::Function) {
+                let replaced = std::mem::take(&mut harm.replaced);
+                harm.dropped.extend(replaced.into_iter().map(|(place, (_, example))| (place, example)));
+            }
         }
 
         checks.report_values(key, &harm);
@@ -120,12 +124,25 @@ impl Walk<'_> {
 }
 
 impl Checks {
-    /// A decision gets every match or none, so one entity that a named index omits stops the queries of its family. `state` is
-    /// `None` if it cannot be read or migrated, which has a finding of its own.
-    fn find_omissions(&self, key: &EntityKey, state: Option<&State>) {
+    /// A query gets every match or none, so one entity that an index omits stops others. `state` is `None` if it cannot be read or
+    /// migrated, which has a finding of its own.
+    fn find_omissions(&self, plan: &Plan, key: &EntityKey, state: Option<&State>) {
         let indexes = self.combined.kinds.registry.indexes(key.kind());
-        for name in indexes.iter().flat_map(|indexes| indexes.omitting(key.id(), state)) {
-            let text = format!("the index {name:?} omits the entity, so the commands of its family cannot query it");
+        // The cluster itself reports the entities that an index omits already.
+        let is_new = |index: &Declared| {
+            let has_same_rows =
+                |before: &Outline| before.indexes.contains(&index.definition) && !plan.outline.refolds_after(before);
+            state.is_some() && plan.before.as_ref().is_some_and(|before| !has_same_rows(before))
+        };
+
+        let omitting = indexes.iter().flat_map(|indexes| indexes.omitting(key.id(), state));
+        for index in omitting.filter(|index| index.name.is_some() || is_new(index)) {
+            let name = index.label();
+            let effect = match index.name {
+                Some(_) => "the commands of its family cannot query it",
+                None => "queries that it might match fail",
+            };
+            let text = format!("the index {name:?} omits the entity, so {effect}");
             let finding = if state.is_some() {
                 let text = format!("an array is too large or a value has the wrong type, and {text}");
                 self.review(key, Check::Index, &text, &format!("indexes/{name}"))
