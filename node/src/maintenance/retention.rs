@@ -10,7 +10,7 @@ use crate::shard::maintenance::driver::{Driver, Name, Queue};
 use crate::shard::maintenance::jobs::Trimming;
 use crate::shard::table::ShardTable;
 
-/// Interval between looks at all histories.
+/// Interval between passes over the histories that have changed or are due.
 const INTERVAL: Duration = Duration::from_secs(900);
 
 pub(crate) async fn run(

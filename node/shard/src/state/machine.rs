@@ -32,6 +32,7 @@ use berth_shared::planted::{self, Bug};
 use crate::state::agenda::{Agenda, is_foreign};
 use crate::state::derived::Maintained;
 use crate::state::entities::{Entities, Resident};
+use crate::state::schedules::{Rule, Schedule, Schedules};
 use crate::state::segments::Lookup;
 use crate::state::window::{RowId, Window, expires_micros, lane_of};
 use folding::Due;
@@ -94,6 +95,8 @@ pub struct Machine {
     /// Not replicated: each node has its own definitions.
     pub(crate) derived: Maintained,
     pub(crate) shapes: Shapes,
+    /// Not replicated either.
+    schedules: Schedules,
     /// States that the owner computed while deciding the batches in flight, in order, which saves folding their events again.
     /// Bounded by the executor's batches in flight.
     ///
@@ -133,6 +136,7 @@ impl Machine {
             unsnapshotted: Vec::new(),
             derived: Maintained::default(),
             shapes: Shapes::default(),
+            schedules: Schedules::default(),
             expected,
         }
     }
@@ -154,6 +158,11 @@ impl Machine {
         self.head.part.is_some_and(|part| !part.holds(key))
     }
 
+    /// The entities of a kind that are due for the job with this rule.
+    pub(crate) fn schedule(&mut self, kind: &'static str, rule: Rule) -> &mut Schedule {
+        self.schedules.of(kind, rule, self.head.generation)
+    }
+
     /// Restarts from an installed snapshot, and discards everything in memory.
     pub fn reset(&mut self, head: ShardHead, window: Window, agenda: Agenda) {
         self.head = head;
@@ -163,6 +172,7 @@ impl Machine {
         self.agenda = agenda;
         self.entities.clear();
         self.expected.clear();
+        self.schedules = Schedules::default();
     }
 
     /// Takes the states that the owner computed for a batch, just before it is proposed.
@@ -273,6 +283,7 @@ impl Machine {
 
         let applied = Applied { log_id, incarnation: self.head.incarnation, verdicts };
         self.derived.derive(log_id.index, &entities, &mut self.entities);
+        self.schedules.note_changes(&entities);
         let mut changes = self.changes(entities, outcomes, expired);
         key_rows.append(&mut changes.rows);
         (applied, Changes { agenda: rows, rows: key_rows, ..changes })

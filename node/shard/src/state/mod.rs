@@ -29,6 +29,7 @@ mod opening;
 pub mod refold;
 pub mod residency;
 mod room;
+pub(crate) mod schedules;
 pub mod segments;
 pub mod sent_rows;
 mod split_hold;

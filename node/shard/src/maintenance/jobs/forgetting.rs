@@ -1,5 +1,5 @@
-//! Finds the deleted entities that an owner may forget, drops the messages that were meant for them, and proposes the records. It keeps
-//! no progress: an entity that is left out is found again by the next pass.
+//! Finds the deleted entities that an owner may forget, drops the messages that were meant for them, and proposes the records. An
+//! entity that is left out stays in the kind's [schedule](crate::state::schedules), so the next pass finds it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use berth_node_entity::Entity;
 use berth_node_entity::system::unique::UniqueValue;
-use berth_node_storage::store::{self, Purpose, Span, Store};
+use berth_node_storage::store::{self, Purpose, Span, Store, Stretch};
 use berth_shared::ids::ShardId;
 use berth_shared::key::{EntityKey, is_ancestor_kind};
 use berth_shared::planted::{self, Bug};
@@ -16,6 +16,7 @@ use berth_shared::planted::{self, Bug};
 use crate::maintenance::driver::{AgreedClock, Job, Next, Pace, Room, Wait};
 use crate::messaging::dropping::drop_messages;
 use crate::state::agenda::{Envelope, Floor, Rows, Sweep, entity_of, number_of};
+use crate::state::schedules::Rule;
 use crate::table::Replica;
 
 /// Heads per read of the store.
@@ -119,9 +120,7 @@ impl Forgetting {
         before_micros: u64,
     ) -> Result<Next<String>, Wait> {
         let (replica, shard) = (&*self.replica, &self.replica.shard);
-        let span = Span { kind: self.kind.to_owned(), prefix: String::new() };
-        let (found, more_after) =
-            shard.read_store(move |store, id| list(store, id, &span, after, before_micros)).await?;
+        let (found, more_after) = self.visit(after, before_micros).await?;
         tombstones.extend(found);
         if tombstones.len() < FOUND_ENTITIES_MAX && more_after.is_some() {
             self.found = tombstones;
@@ -138,6 +137,30 @@ impl Forgetting {
         self.searched_micros = more_after.is_none().then_some(before_micros);
         Ok(Next::At(more_after.unwrap_or_default()))
     }
+
+    /// The old tombstones in the schedule's next page, and the id after which the one after it begins.
+    async fn visit(&self, after: String, before_micros: u64) -> Result<(Tombstones, Option<String>), store::Error> {
+        let shard = &self.replica.shard;
+        let kind = self.kind;
+        let scheduled = shard.machine().schedule(kind, Rule::Forget).due(&after, before_micros, PAGE_ENTITIES);
+        let read = move |store: &Store, id| {
+            let page = match scheduled.filter(|_| !planted::is(Bug::ForgetLiveEntity)) {
+                Some(page) => page,
+                None => list(store, id, kind, after)?,
+            };
+            let (found, times) = examine(store, id, kind, &page, before_micros)?;
+            Ok::<_, store::Error>((page, found, times))
+        };
+        let (page, found, times) = shard.read_store(read).await?;
+
+        let mut machine = shard.machine();
+        let schedule = machine.schedule(kind, Rule::Forget);
+        for (id, version) in &page.entities {
+            schedule.settle(id, *version, times.get(id).copied());
+        }
+        schedule.note_searched(page.rows, page.more_after.is_none());
+        Ok((found, page.more_after))
+    }
 }
 
 impl fmt::Debug for Forgetting {
@@ -146,31 +169,38 @@ impl fmt::Debug for Forgetting {
     }
 }
 
-/// The old tombstones in one page of ids, and the id after which the next page begins. Blocks.
-fn list(
-    store: &Store,
-    shard: ShardId,
-    span: &Span,
-    after: String,
-    before_micros: u64,
-) -> Result<(Tombstones, Option<String>), store::Error> {
+/// The deleted entities in one page of ids. Blocks.
+fn list(store: &Store, shard: ShardId, kind: &str, after: String) -> Result<Stretch, store::Error> {
+    let span = &Span { kind: kind.to_owned(), prefix: String::new() };
     let start = [(shard, after)];
     let pages = if planted::is(Bug::ForgetLiveEntity) {
         store.list_all(span, &start, PAGE_ENTITIES)
     } else {
         store.list_deleted(span, &start, PAGE_ENTITIES)
     };
-    let page = pages?.pop().unwrap_or_default();
-    let keys: Vec<_> = page.entities.iter().filter_map(|(id, _)| EntityKey::new(&span.kind, id).ok()).collect();
+    Ok(pages?.pop().unwrap_or_default())
+}
+
+/// The tombstones of a page that may be forgotten, and the times of all, by id. Blocks.
+fn examine(
+    store: &Store,
+    shard: ShardId,
+    kind: &str,
+    page: &Stretch,
+    before_micros: u64,
+) -> Result<(Tombstones, BTreeMap<String, u64>), store::Error> {
+    let keys: Vec<_> = page.entities.iter().filter_map(|(id, _)| EntityKey::new(kind, id).ok()).collect();
     let heads = store.entity_heads(shard, &keys)?;
 
     // The kind may have had children under an earlier release.
     let mut child_kinds = store.shard_view(shard)?.kinds()?;
-    child_kinds.retain(|kind| is_ancestor_kind(&span.kind, kind));
+    child_kinds.retain(|child| is_ancestor_kind(kind, child));
 
     let mut found = Tombstones::new();
+    let mut times = BTreeMap::new();
     'entities: for (key, head) in keys.into_iter().zip(heads) {
         let Some(head) = head.filter(|head| head.deleted || planted::is(Bug::ForgetLiveEntity)) else { continue };
+        times.insert(key.id().to_owned(), head.last_event_time_micros);
         if head.last_event_time_micros >= before_micros || awaits_erasure(store, shard, &key)? {
             continue;
         }
@@ -182,7 +212,7 @@ fn list(
         }
         found.insert(key, Floor { version: head.version, time_micros: head.last_event_time_micros });
     }
-    Ok((found, page.more_after))
+    Ok((found, times))
 }
 
 /// True while the sweep of an erased ancestor runs. The entity needs its own erasure from that, because the ancestor's does not cover

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use berth_node_entity::Retention;
 use berth_node_storage::record::is_tombstone;
-use berth_node_storage::store::{self, Purpose, Span, Store, StoredEvent};
+use berth_node_storage::store::{self, Purpose, Span, Store, StoredEvent, Stretch};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::feed::Hashes;
@@ -21,6 +21,7 @@ use crate::maintenance::driver::{AgreedClock, Job, Next, Pace, Room, Wait};
 use crate::maintenance::unread::{note_unread, unread_field};
 use crate::state::derived::history::Commands;
 use crate::state::machine::Machine;
+use crate::state::schedules::Rule;
 use crate::{Shard, state::summary};
 
 /// Entities looked at per step.
@@ -57,9 +58,75 @@ impl Job for Trimming {
         // Looked up for each step, because a deployment may have lengthened it.
         let Some(retention) = self.retention() else { return Ok(Next::End) };
         // Once this succeeds, the shard's own clock shows the agreed time.
-        clock.now_micros()?;
-        Ok(trim_histories(&self.shard, self.kind, retention, after).await?.into())
+        let now_micros = clock.now_micros()?;
+        Ok(trim_due(&self.shard, self.kind, retention, after, now_micros).await?.into())
     }
+}
+
+/// Like [`trim_histories`], but only for the entities that the kind's schedule names, unless that asks for a search.
+async fn trim_due(
+    shard: &Shard,
+    kind: &'static str,
+    retention: Retention,
+    after: String,
+    now_micros: u64,
+) -> Result<Option<String>, store::Error> {
+    let definitions = shard.definitions();
+    let feed_keep = if definitions.is_in_feed(kind) { definitions.feed_keep() } else { Duration::ZERO };
+    let rule = Rule::Trim(retention, feed_keep);
+    let scheduled = shard.machine().schedule(kind, rule).due(&after, now_micros, AT_ONCE);
+    let Stretch { entities, more_after, rows } = match scheduled {
+        Some(page) => page,
+        None => list(shard, kind, after.clone()).await?,
+    };
+
+    let mut due = Vec::new();
+    for (id, version) in entities {
+        match due_at(shard, kind, (&id, version), retention, feed_keep).await? {
+            Some(time_micros) if time_micros <= now_micros => due.push((id, version)),
+            time_micros => shard.machine().schedule(kind, rule).settle(&id, version, time_micros),
+        }
+    }
+
+    let page = Stretch { entities: due.clone(), more_after: more_after.clone(), rows };
+    trim(shard, kind, retention, after, page).await?;
+    // An entity that had to keep its events is still due.
+    for (id, version) in due {
+        let time_micros = due_at(shard, kind, (&id, version), retention, feed_keep).await?;
+        shard.machine().schedule(kind, rule).settle(&id, version, time_micros);
+    }
+    shard.machine().schedule(kind, rule).note_searched(rows, more_after.is_none());
+    Ok(more_after)
+}
+
+/// The time from which [`last_removed`] may find enough events; `None` if the entity needs further ones for that.
+async fn due_at(
+    shard: &Shard,
+    kind: &str,
+    (id, version): (&str, Version),
+    retention: Retention,
+    feed_keep: Duration,
+) -> Result<Option<u64>, store::Error> {
+    let Some(key) = EntityKey::new(kind, id).ok().filter(|key| !shard.has_lost(key)) else { return Ok(None) };
+    let Some(first) = event_from(shard, &key, 1).await? else { return Ok(None) };
+    let (kept, events_min, age) = match retention {
+        Retention::Last(count) => (count, (count / 4).max(EVENTS_MIN), Duration::ZERO),
+        Retention::For(time) => (0, 1, time),
+        Retention::Forever => return Ok(None),
+    };
+    if version.saturating_sub(kept) < first.version.saturating_add(events_min) {
+        return Ok(None);
+    }
+
+    let last = event_from(shard, &key, first.version + events_min).await?;
+    let aged = |event: &StoredEvent, age: Duration| event.time_micros.saturating_add(age.as_micros() as u64);
+    Ok(last.map(|last| aged(&last, age.max(feed_keep)).max(aged(&first, age + age / 4))))
+}
+
+async fn list(shard: &Shard, kind: &str, after: String) -> Result<Stretch, store::Error> {
+    let span = Span { kind: kind.to_owned(), prefix: String::new() };
+    let mut pages = shard.read_store(move |store, id| store.list_all(&span, &[(id, after)], AT_ONCE)).await?;
+    Ok(pages.pop().unwrap_or_default())
 }
 
 /// Trims the histories of some entities of `kind`, those after the id `after`. Returns the id after which to continue; `None`
@@ -70,23 +137,27 @@ pub async fn trim_histories(
     retention: Retention,
     after: String,
 ) -> Result<Option<String>, store::Error> {
+    let page = list(shard, kind, after.clone()).await?;
+    trim(shard, kind, retention, after, page).await
+}
+
+/// `page` has all entities that need it, from the id `after` to its end.
+async fn trim(
+    shard: &Shard,
+    kind: &str,
+    retention: Retention,
+    after: String,
+    page: Stretch,
+) -> Result<Option<String>, store::Error> {
     if shard.definitions().is_in_feed(kind) && shard.machine().derived.horizon_micros(kind).is_none() {
         return Ok(None);
     }
-    let from = after.clone();
-    let span = Span { kind: kind.to_owned(), prefix: String::new() };
-    let list = move |store: &Store, id| {
-        store.check_room(Purpose::Removal)?;
-        let listed = store.list_all(&span, &[(id, from)], AT_ONCE)?;
-        Ok::<_, store::Error>((listed, !store.is_nearly_full()))
-    };
-    let (listed, has_room) = shard.read_store(list).await?;
-    let has_room = has_room && !shard.lacks_room();
+    let is_nearly_full = |store: &Store, _| store.check_room(Purpose::Removal).map(|()| store.is_nearly_full());
+    let has_room = !shard.read_store(is_nearly_full).await? && !shard.lacks_room();
     // Asked after the listing, because a shape is known by the time that its first event is. No later event is removed.
     if has_room && !may_trim(shard, &shard.machine(), kind) {
         return Ok(None);
     }
-    let Some(page) = listed.into_iter().next() else { return Ok(None) };
 
     let passed_micros = passed_by_groups(shard, kind).await;
     let mut held = Vec::new();
