@@ -68,10 +68,11 @@ export function gatewayNow() {
  * @template T
  * @param {string} path
  * @param {RequestInit} [init]
+ * @param {number} [deadlineMs]
  * @returns {Promise<T>}
  */
-export async function call(path, init = {}) {
-  const signal = AbortSignal.any([AbortSignal.timeout(DEADLINE_MS), ...(init.signal ? [init.signal] : [])]);
+export async function call(path, init = {}, deadlineMs = DEADLINE_MS) {
+  const signal = AbortSignal.any([AbortSignal.timeout(deadlineMs), ...(init.signal ? [init.signal] : [])]);
   let response, text;
   try {
     response = await fetch(`api/${path}`, { headers: headersOf(credentials), cache: "no-store", ...init, signal });

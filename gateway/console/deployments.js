@@ -16,10 +16,13 @@ import { attempt } from "./poll.js";
  * @property {number | null} restores
  * @property {string[]} migratedSince
  * @typedef {{ kind: string | null, text: string, warning: boolean, accept: string | null }} Change
+ * @typedef {{ tried: number, total: number }} Trial
  * @typedef {{ tone: "good" | "warn", lines: string[] }} Outcome
  */
 
 const MESSAGE_CHARACTERS_MAX = 200;
+/** The gateway waits for a round of the trial, and then for all shards. */
+const ROUND_DEADLINE_MS = 60_000;
 
 /**
  * Keeps the list and the outcome of the last rollback, and calls `draw` when they change.
@@ -34,10 +37,22 @@ export function deploymentHistory(signal, mayRollBack, draw) {
   let outcome = null;
   let isBusy = false;
 
+  /** @param {Trial} trial */
+  function showTrial({ tried, total }) {
+    isBusy = true;
+    outcome = { tone: "good", lines: [`Trying the files on stored entities: ${tried} of ${Math.max(total, tried)}.`] };
+    if (!signal.aborted) draw();
+  }
+
   /** @param {number} number */
   async function rollBack(number) {
     if (isBusy) return;
-    const { data, error } = await attempt(rollback(number, "GET"));
+    const { data, error } = await attempt(rollback(number, [["dryRun", "true"]], showTrial, signal));
+    if (isBusy && !signal.aborted) {
+      isBusy = false;
+      outcome = null;
+      draw();
+    }
     const warnings = data?.changes.filter(({ warning }) => warning) ?? [];
     const accepted = warnings.flatMap(({ accept }) => accept ?? []);
     // A second click may have opened the dialog meanwhile.
@@ -46,7 +61,9 @@ export function deploymentHistory(signal, mayRollBack, draw) {
 
     isBusy = true;
     draw();
-    outcome = data ? await send(number, accepted) : { tone: "warn", lines: [`Nothing was changed. ${explain(error)}`] };
+    outcome = data
+      ? await send(number, accepted, showTrial)
+      : { tone: "warn", lines: [`Nothing was changed. ${explain(error)}`] };
     isBusy = false;
     draw();
     document.getElementById("rolled-back")?.focus();
@@ -64,22 +81,10 @@ export function deploymentHistory(signal, mayRollBack, draw) {
     card() {
       if (kept.length === 0) return null;
       const rows = kept.map((deployment, place) => {
-        const { number, principal, message, restores, migratedSince } = deployment;
+        const { number } = deployment;
         const label = `Roll back to deployment ${number}`;
         const props = { type: "button", "aria-label": label, disabled: isBusy, onclick: () => rollBack(number) };
-        let action = mayRollBack && h("button", props, "Roll back");
-        if (migratedSince.length > 0) action = badge("plain", `No return: ${some(migratedSince)} migrated`);
-        if (place === 0) action = badge("good", "Serving");
-        const about = [message, restores === null ? null : `(the files of ${restores})`].filter(Boolean).join(" ");
-        return h(
-          "tr",
-          { key: number },
-          h("th.number", { scope: "row" }, number),
-          h("td.muted", null, time(deployment.time)),
-          h("td", null, verbatim(principal ?? "")),
-          h("td.wide", null, verbatim(shorten(about, MESSAGE_CHARACTERS_MAX))),
-          h("td", null, action),
-        );
+        return rowOf(deployment, place === 0, mayRollBack && h("button", props, "Roll back"));
       });
       const lines = outcome?.lines.map((line) => h("p", null, verbatim(line)));
       const result = outcome && h("div.notice", { class: outcome.tone }, h("div", null, lines));
@@ -92,14 +97,44 @@ export function deploymentHistory(signal, mayRollBack, draw) {
 }
 
 /**
- * A GET only tells what would change.
+ * @param {Kept} deployment
+ * @param {boolean} isServing
+ * @param {ReturnType<typeof h> | false} button
+ */
+function rowOf({ number, time: made, principal, message, restores, migratedSince }, isServing, button) {
+  let action = button;
+  if (migratedSince.length > 0) action = badge("plain", `No return: ${some(migratedSince)} migrated`);
+  if (isServing) action = badge("good", "Serving");
+  const about = [message, restores === null ? null : `(the files of ${restores})`].filter(Boolean).join(" ");
+  return h(
+    "tr",
+    { key: number },
+    h("th.number", { scope: "row" }, number),
+    h("td.muted", null, time(made)),
+    h("td", null, verbatim(principal ?? "")),
+    h("td.wide", null, verbatim(shorten(about, MESSAGE_CHARACTERS_MAX))),
+    h("td", null, action),
+  );
+}
+
+/**
+ * Repeats the call for each round of the trial.
  * @param {number} number
- * @param {"GET" | "POST"} method
- * @param {string[]} accepted
+ * @param {string[][]} parameters
+ * @param {(trial: Trial) => void} onRound
+ * @param {AbortSignal} [signal]
  * @returns {Promise<{ changes: Change[] }>}
  */
-function rollback(number, method, accepted = []) {
-  return call(`rollback/${number}?${new URLSearchParams(accepted.map((name) => ["accept", name]))}`, { method });
+async function rollback(number, parameters, onRound, signal) {
+  const path = `rollback/${number}?${new URLSearchParams([["trial", "all"], ...parameters])}`;
+  let body = "null";
+  for (;;) {
+    /** @type {{ changes: Change[], trial?: Trial }} */
+    const answer = await call(path, { method: "POST", body, signal }, ROUND_DEADLINE_MS);
+    if (!answer.trial) return answer;
+    onRound(answer.trial);
+    body = JSON.stringify(answer.trial);
+  }
 }
 
 /** @param {Change} change */
@@ -110,10 +145,12 @@ function lineOf({ kind, text }) {
 /**
  * @param {number} number
  * @param {string[]} accepted
+ * @param {(trial: Trial) => void} onRound
  * @returns {Promise<Outcome>}
  */
-async function send(number, accepted) {
-  const { data, error } = await attempt(rollback(number, "POST", accepted));
+async function send(number, accepted, onRound) {
+  const parameters = accepted.map((name) => ["accept", name]);
+  const { data, error } = await attempt(rollback(number, parameters, onRound));
   if (data) {
     const lines = data.changes.filter(({ warning }) => warning).map(lineOf);
     return { tone: lines.length > 0 ? "warn" : "good", lines: [`The files of deployment ${number} serve.`, ...lines] };

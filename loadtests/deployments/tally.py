@@ -12,13 +12,13 @@ SETTINGS = {"BERTH_SCRIPTS__ENABLED": "true"}
 
 
 def deploy(cluster: Cluster, release: int, state_version: int) -> Any:
-    """Returns the view of the deployment once all shards have it. Commands then reply with `release`."""
+    """Returns the view of the deployment once all shards have it. Commands then reply with `release`. The trial has one round."""
     numbers = f"export const release = {release}, stateVersion = {state_version};"
-    return upload(cluster, {"tally.js": SOURCE, "release.js": numbers})
+    return upload(cluster, {"tally.js": SOURCE, "release.js": numbers}, ("tally/untried",))
 
 
 def upload(cluster: Cluster, modules: dict[str, str], accept: tuple[str, ...] = ()) -> Any:
-    """Deploys any modules. Accepts an incomplete trial, because one round covers neither many entities nor a shard without an owner."""
+    """Deploys any modules. Accepts an incomplete trial, because a shard may stay without an owner."""
     accepted = list(accept)
 
     def attempt() -> Any:

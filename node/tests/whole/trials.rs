@@ -59,6 +59,19 @@ async fn a_failing_due_is_named() {
     shop.deploy(release(&format!("{INDEX}, {due} /* Its failure is not the next release's doing. */"))).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_console_rolls_back_in_rounds() {
+    let shop = Shop::start(|_| {}).await.with_lines("expiresAt: () => 4e12").await;
+    shop.deploy(release("expiresAt: () => 4e12 /* The same. */")).await;
+
+    let path = "/console/api/rollback/1?trial=all";
+    assert_eq!(shop.admin("POST", path, &json!(7)).await.status, 400);
+    for (parameter, number) in [("&dryRun=true", 2), ("", 3)] {
+        let answer = shop.admin("POST", &format!("{path}{parameter}"), &json!(Progress::default())).await;
+        assert_eq!(answer.json()["deployment"]["number"], number, "{}", answer.text());
+    }
+}
+
 #[test]
 fn rounds_outlast_splits_and_moves() {
     let (whole, names) = (Part::of_hash(1, 1, 0), ["s".to_owned()]);

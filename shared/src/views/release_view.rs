@@ -32,6 +32,13 @@ pub struct Proposal {
     pub dry_run: bool,
 }
 
+impl Proposal {
+    /// True if its author does not want to wait for a trial of all entities.
+    pub fn accepts_untried(&self) -> bool {
+        self.accept.iter().any(|name| name.ends_with("/untried"))
+    }
+}
+
 /// A proposal, with what the gateway has learnt from all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Submission {

@@ -33,7 +33,7 @@ const UPLOAD_MAX: Duration = Duration::from_secs(90);
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Coverage {
     AllEntities,
-    /// As many as fit into five seconds.
+    /// As many as fit into five seconds. The proposal must accept that others stay untried.
     OneRound,
 }
 
@@ -257,7 +257,7 @@ impl Cluster {
             // After an upgrade, the same files get the rules of the new release.
             let dry_run = Proposal { dry_run: true, ..proposal.clone() };
             if serving == proposal.modules
-                && self.put(&dry_run, Coverage::OneRound).await?.is_ok_and(|view| view.changes.is_empty())
+                && self.put(&dry_run, Coverage::AllEntities).await?.is_ok_and(|view| view.changes.is_empty())
             {
                 output::line(&format!(
                     "There is nothing to rehearse, because deployment {deployment} has these files."

@@ -71,8 +71,7 @@ pub(crate) async fn roll_back(
         (None, None) => format!("this command if you add `{wanted} --if-deployment {present}`"),
     };
     let release = Release::of(proposal.clone());
-    let is_urgent = accept.iter().any(|name| name.ends_with("/untried"));
-    let coverage = if is_urgent { Coverage::OneRound } else { Coverage::AllEntities };
+    let coverage = if proposal.accepts_untried() { Coverage::OneRound } else { Coverage::AllEntities };
     cluster.upload(&proposal, coverage, options, |mistake| release.show(mistake), &again).await
 }
 

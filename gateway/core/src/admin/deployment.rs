@@ -77,7 +77,7 @@ pub(super) async fn files(State(admin): State<Arc<Admin>>, Path(number): Path<St
     Ok(json(&json!({ "modules": modules })))
 }
 
-/// Also returns a progress if the trial is to cover all entities. The parameter `trial=all` asks for that.
+/// Also returns a progress if the caller wants an answer after each round of the trial. The parameter `trial=all` asks for that.
 fn parse(body: Result<Bytes, BytesRejection>, uri: &Uri) -> Result<(Proposal, Option<Progress>), Problem> {
     let body = body.map_err(|rejection| match rejection.status() {
         StatusCode::PAYLOAD_TOO_LARGE => Problem::new(Code::TooLarge, "a deployment may have 3 MiB of modules at most"),

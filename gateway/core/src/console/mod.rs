@@ -24,6 +24,7 @@ use berth_shared::net::http_port::origin::Origins;
 use berth_shared::problem::Code;
 use berth_shared::telemetry::Traceparent;
 use berth_shared::views::release_view::Proposal;
+use berth_shared::views::trial_view::Progress;
 use berth_shared::views::undeletion_view;
 use bytes::Bytes;
 use http::header::{self, HeaderName, HeaderValue};
@@ -43,6 +44,7 @@ use crate::deployments::{self, Deployments};
 use crate::forward::catalog::{Asked, Subject};
 use crate::local_nodes;
 use crate::nodes::Connections;
+use crate::operations::body::collect;
 use crate::operations::credential::Credential;
 use crate::operations::parse::{check_kind, entity_key};
 use crate::operations::problem::Problem;
@@ -52,6 +54,8 @@ use crate::operations::{DEADLINE_DEFAULT, guard};
 pub(crate) const PATH: &str = "/console/";
 /// Prefix of the console's calls.
 const API: &str = "/console/api";
+/// Limit on the progress of a trial, which has a few ids for each shard.
+const TRIAL_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The policy of `/docs`, with images. Trusted Types without any policy make the browser refuse all text that is inserted as HTML.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
@@ -119,7 +123,7 @@ impl Console {
             return self.undelete(entity, &parts).await;
         }
         if let Some(number) = call.strip_prefix("/rollback/") {
-            return self.roll_back(number, &parts).await;
+            return self.roll_back(number, &parts, body).await;
         }
         if let Some(path) = call.strip_prefix("/local/nodes") {
             return self.change_nodes(path, &parts).await;
@@ -250,21 +254,35 @@ impl Console {
         Ok(json(&Box::pin(view).await?))
     }
 
-    /// A `GET` only tells what would change. Each `accept` in the query consents to one of those changes.
-    async fn roll_back(&self, number: &str, parts: &Parts) -> Result<Response<Body>, Problem> {
+    /// A `GET` only tells what would change, and so does `dryRun` in the query. Each `accept` there consents to one of those
+    /// changes. With `trial=all`, a round that leaves entities untried is answered with a `trial`, which is the next call's body.
+    async fn roll_back(&self, number: &str, parts: &Parts, mut body: Incoming) -> Result<Response<Body>, Problem> {
         if !matches!(parts.method, Method::GET | Method::POST) {
             return Err(Problem::method_not_allowed("GET, POST", "a deployment is brought back with POST"));
         }
-        let (operator, dry_run) = (self.access.require(Right::Messages, parts).await?, parts.method == Method::GET);
+        let operator = self.access.require(Right::Messages, parts).await?;
+        let pairs: Vec<_> = parts.uri.query().unwrap_or_default().split('&').collect();
+        let dry_run = parts.method == Method::GET || pairs.contains(&"dryRun=true");
         if !dry_run {
             audit(&operator, parts);
         }
 
         let mut proposal = Proposal { dry_run, ..Proposal::default() };
-        for name in parts.uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.strip_prefix("accept=")) {
+        for name in pairs.iter().filter_map(|pair| pair.strip_prefix("accept=")) {
             proposal.accept.push(decode(name)?.to_string());
         }
-        Ok(json(&Box::pin(self.deployments.roll_back(deployments::number(number)?, proposal, &operator.name)).await?))
+        let mut progress = None;
+        if pairs.contains(&"trial=all") {
+            let read = serde_json::from_slice::<Option<Progress>>(&collect(&mut body, TRIAL_BYTES_MAX).await?);
+            let invalid = |_| Problem::invalid("the body must be null, or the member trial of the last answer");
+            progress = Some(read.map_err(invalid)?.unwrap_or_default());
+        }
+
+        let rollback = self.deployments.roll_back(deployments::number(number)?, proposal, &operator.name, progress);
+        Ok(match Box::pin(rollback).await? {
+            Ok(view) => json(&view),
+            Err(progress) => json(&json!({ "trial": progress })),
+        })
     }
 
     /// Adds, drains, kills or starts a node of a one-process cluster.

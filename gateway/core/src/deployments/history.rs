@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use berth_shared::problem::Code;
 use berth_shared::views::deployment_view::{Answer, Ask, DeploymentView, Refusal};
 use berth_shared::views::release_view::{KeptList, Proposal};
+use berth_shared::views::trial_view::Progress;
 
 use super::{Deployments, Halt, STEP_TIME};
 use crate::operations::problem::Problem;
@@ -26,19 +27,22 @@ impl Deployments {
         }
     }
 
-    /// Deploys the modules of a kept deployment again, with the options of `proposal`.
+    /// Deploys the modules of a kept deployment again, with the options of `proposal`. `progress` is as for
+    /// [`Self::deploy_in_rounds`], and the inner error is that of a trial which goes on.
     pub(crate) async fn roll_back(
         &self,
         number: u64,
         proposal: Proposal,
         principal: &str,
-    ) -> Result<DeploymentView, Problem> {
+        progress: Option<Progress>,
+    ) -> Result<Result<DeploymentView, Progress>, Problem> {
         let modules = self.modules(number).await?;
-        self.deploy_in_rounds(Proposal { modules, ..proposal }, principal, None).await.map_err(|halt| match halt {
-            Halt::Refused(refusal) => refusal.into(),
-            Halt::Unconfirmed(why) => Problem::unconfirmed(why),
-            Halt::Trying(_) => unreachable!("without a progress, a trial has one round"),
-        })
+        match self.deploy_in_rounds(Proposal { modules, ..proposal }, principal, progress).await {
+            Ok(view) => Ok(Ok(view)),
+            Err(Halt::Trying(progress)) => Ok(Err(progress)),
+            Err(Halt::Refused(refusal)) => Err(refusal.into()),
+            Err(Halt::Unconfirmed(why)) => Err(Problem::unconfirmed(why)),
+        }
     }
 
     async fn ask_newest(&self, ask: Ask) -> Result<Answer, Refusal> {

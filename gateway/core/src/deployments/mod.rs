@@ -89,12 +89,33 @@ impl Deployments {
         self.deploy_in_rounds(proposal, principal, None).await.map_err(|halt| match halt {
             Halt::Refused(refusal) => refusal,
             Halt::Unconfirmed(why) => Refusal::Unavailable(why),
-            Halt::Trying(_) => unreachable!("without a progress, a trial has one round"),
+            Halt::Trying(_) => unreachable!("without a progress, the gateway makes all rounds"),
         })
     }
 
-    /// Like [`Self::deploy`]. With a `progress`, which is the default at first, the trial covers all entities.
+    /// Like [`Self::deploy`]. A caller that passes a `progress`, which is the default at first, gets an answer after each round
+    /// of the trial. For any other, the gateway makes all rounds.
     pub(crate) async fn deploy_in_rounds(
+        &self,
+        proposal: Proposal,
+        principal: &str,
+        progress: Option<Progress>,
+    ) -> Result<DeploymentView, Halt> {
+        if progress.is_some() || proposal.accepts_untried() {
+            return self.deploy_after_round(proposal, principal, progress).await;
+        }
+
+        let mut progress = Progress::default();
+        loop {
+            match self.deploy_after_round(proposal.clone(), principal, Some(progress)).await {
+                Err(Halt::Trying(next)) => progress = next,
+                ended => return ended,
+            }
+        }
+    }
+
+    /// Makes one round of the trial, if one is needed. Without a `progress`, it is the only one.
+    async fn deploy_after_round(
         &self,
         proposal: Proposal,
         principal: &str,
