@@ -109,10 +109,11 @@ impl Definitions {
         Arc::new(Self { activity: self.activity.clone(), ..Self::of(registry, &self.settings) })
     }
 
-    /// The kinds that the settings name for the feed, and that `registry` lacks.
+    /// The kinds that the settings name for the feed, and that `registry` lacks. Naming the kind of imports only
+    /// switches the feed on.
     pub fn awaited<'a>(&'a self, registry: &'a Registry) -> impl Iterator<Item = &'a str> {
         let named = self.settings.feed_kinds.iter().map(String::as_str).filter(|kind| *kind != ALL_KINDS);
-        named.filter(|kind| !listed(registry).any(|known| known == *kind))
+        named.filter(|kind| *kind != IMPORT_KIND && !listed(registry).any(|known| known == *kind))
     }
 
     fn of(registry: &Registry, settings: &Settings) -> Self {
