@@ -103,7 +103,7 @@ def test_a_small_tenant_gets_no_503(cluster, invoices, full, tmp_path):
             assert amounts in ([12.5] * 10, ["12.50"] * 10)
             assert totals.json()["groups"][0]["sum"]["total"] in (125, "125.00")
 
-            answers[amounts[0], get("entities/firm.invoice?order=@tenant&limit=1").status] += 1
+            answers[amounts[0], get("entities/firm.invoice?order=@tenant&where=total:ge:0&limit=1").status] += 1
             time.sleep(0.1)
     print(f"The small tenant's amounts, with the status of a query of all tenants: {dict(answers)}")
 

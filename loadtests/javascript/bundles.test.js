@@ -7,7 +7,7 @@ import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { after, test } from "node:test";
-import { programs } from "./harness.js";
+import { programs, startCluster, until } from "./harness.js";
 
 const ESBUILD = realpathSync(new URL("node_modules/esbuild", import.meta.url));
 const scratch = mkdtempSync(join(tmpdir(), "berth-bundles-"));
@@ -141,6 +141,33 @@ test("a package counts as changed only if its files are", () => {
   assert.equal(hashOf({ "kinds/a.ts": use }), hashOf({ "kinds/z.ts": use }));
   const edited = { "kinds/a.ts": use, "node_modules/named/index.js": "export const check = () => 2;" };
   assert.notEqual(hashOf({ "kinds/a.ts": use }), hashOf(edited));
+});
+
+test("a kind changes only with the files and packages that it imports", async (context) => {
+  const node = 'scripts = { enabled = true, time_max = "5s" }';
+  const { url, admin, nodes, stop } = await startCluster({ nodes: 1, shards: 1, node });
+  context.after(stop);
+  const lease = `import { kind, t } from "berth"; import { end } from "@/terms";
+    export default kind({ name: "lease", state: t.null(), initial: null, events: { signed: t.object({}) },
+      commands: { sign: t.object({}) }, decide: { sign: () => ({ events: [{ type: "signed" }] }) },
+      evolve: { signed: () => null }, expiresAt: () => end });`;
+  const deploy = (changes) => {
+    const terms = { "shared/terms.ts": 'export { end } from "ends";', "node_modules/ends/index.js": "exports.end = 4e12;" };
+    return project({ "kinds/lease.ts": lease, ...terms, ...changes }).berth("deploy", "kinds", "--url", admin);
+  };
+  const renewals = async () => {
+    const page = await (await fetch(`${nodes[0].admin}/metrics`)).text();
+    return Number(/^berth_node_job_steps_total.*renew-timers.* (\S+)$/m.exec(page)[1]);
+  };
+  await until("the deployment", () => /Deployment 1/.test(deploy({})));
+  const request = { method: "POST", headers: { "content-type": "application/json" }, body: "{}" };
+  await until("an entity", async () => (await fetch(`${url}/v1/entities/lease/a/sign`, request)).ok);
+
+  // The first deployment makes one step, and commits its mark with another.
+  await until("the first pass", async () => (await renewals()) === 2);
+  assert.match(deploy({ "prices.json": "[2, 10]" }), /Deployment 2/);
+  assert.match(deploy({ "node_modules/ends/index.js": "exports.end = 3e12;" }), /--accept lease\/expiry/);
+  assert.equal(await renewals(), 2);
 });
 
 test("the local module builds the same data in both systems of modules", async () => {

@@ -67,6 +67,8 @@ gates! {
     LINKED_COMMANDS = 24,
     /// The system shard stores the issuers of users' tokens.
     ISSUERS = 24,
+    /// Trials also find the commands of timers, and the indexed fields that a migration keeps. Their indexes keep their rows.
+    WIDER_TRIALS = 24,
     /// Nodes count only the entities that a query may have missed, so a gateway can refuse an answer that has such a count.
     INCOMPLETE_ANSWERS = 24,
     /// A unique time is claimed by its instant, and not by its spelling. Stored values are claimed again, also after

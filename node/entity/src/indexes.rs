@@ -53,6 +53,9 @@ pub struct Declared {
     pub layout: Layout,
     /// See [`Definition::rows_hash`].
     pub hash: u64,
+    /// The earliest state version whose states have rows. For a script, it may be below that of the kind, if the migrations
+    /// since then keep all its fields.
+    pub earliest_version: u32,
     /// The slot of each field.
     slots: Vec<usize>,
     /// The place of the array field in `on`.
@@ -129,10 +132,11 @@ impl Indexes {
         }
         let (array, lists) = find_arrays(&layout)?;
         let slots: Vec<_> = layout.fields().iter().map(|field| self.slot(field)).collect();
+        let state_version = self.earliest_version_of(layout.fields().iter().map(TypedField::name));
         // A new default changes the rows of entities without an event, so it makes another index.
-        let defaults = self.kind.script().map_or_default(|script| script.defaults_in(&definition));
+        let defaults = self.kind.script().map_or_default(|script| script.defaults_in(&definition, state_version));
         let source = [self.kind.name(), &defaults].concat();
-        let (has_array, state_version) = (array.is_some() || !lists.is_empty(), self.kind.state_version());
+        let has_array = array.is_some() || !lists.is_empty();
         let has_other_types = |field: &TypedField| self.kind.script().is_some_and(|it| it.has_other_types(field));
         let checks = Checks::new(layout.fields(), &slots, &has_other_types);
         let source = source + &Checks::describe(layout.fields(), &has_other_types);
@@ -140,9 +144,34 @@ impl Indexes {
             false => layout.stored().rows_hash(&source, state_version),
             true => layout.stored().array_rows_hash(&source, state_version),
         };
-        let declared = Declared { definition, name: None, hash, layout, slots, array, lists, checks };
+        let declared = Declared {
+            definition,
+            name: None,
+            hash,
+            earliest_version: state_version,
+            layout,
+            slots,
+            array,
+            lists,
+            checks,
+        };
         self.declared.push(declared);
         Ok(self.declared.len() - 1)
+    }
+
+    /// The earliest state version whose states have the present values of all these fields.
+    pub fn earliest_version_of<'a>(&self, fields: impl IntoIterator<Item = &'a str>) -> u32 {
+        let of_script = self.kind.script().map(|script| script.definition().earliest_version_of(fields));
+        of_script.unwrap_or_else(|| self.kind.state_version())
+    }
+
+    /// The indexed fields that have the same values before and after a migration.
+    pub fn kept_fields(&self, stored: &State, migrated: &State) -> Vec<&str> {
+        let [Some(old), Some(new)] = [stored, migrated].map(|state| self.extract_any("", 0, state)) else {
+            return Vec::new();
+        };
+        let is_kept = |slot: usize| old.get(slot) == new.get(slot) && old.elements(slot) == new.elements(slot);
+        self.fields.iter().enumerate().filter(|(slot, _)| is_kept(*slot)).map(|(_, field)| field.as_str()).collect()
     }
 
     /// Names the index at this place. The error is a sentence for the kind's author.
@@ -176,13 +205,18 @@ impl Indexes {
     /// This never fails: without a state, or if its serialization fails or panics, the rows mark the entity as
     /// unreadable. An array that is too large does so only in its own indexes, and so does a value of the wrong type.
     pub fn rows(&self, id: &str, version: Version, updated_micros: u64, state: Option<&State>) -> Vec<(usize, Row)> {
-        let Some(fields) = state.and_then(|state| self.extract(id, updated_micros, state)) else {
+        let outdated = state.filter(|state| self.is_outdated(state)).map(|state| self.kind.version_of(state));
+        let has_rows = |declared: &Declared| {
+            outdated.is_none_or(|version| (declared.earliest_version..self.kind.state_version()).contains(&version))
+        };
+        let state = state.filter(|_| self.declared.iter().any(has_rows));
+        let Some(fields) = state.and_then(|state| self.extract_any(id, updated_micros, state)) else {
             return (0..self.declared.len()).map(|place| (place, Row::unreadable(id, version))).collect();
         };
         let mut rows = Vec::with_capacity(self.declared.len());
         for (place, declared) in self.declared.iter().enumerate() {
             let misfit = declared.checks.find(&fields);
-            let is_unreadable = if misfit == Some(Misfit::LeftOut) {
+            let is_unreadable = if misfit == Some(Misfit::LeftOut) || !has_rows(declared) {
                 true
             } else if !declared.has_arrays() {
                 rows.push((place, declared.layout.row(&declared.values(&fields), id, version)));
@@ -241,13 +275,18 @@ impl Indexes {
         Ok(())
     }
 
-    /// The values of all indexed fields; `None` if the state is unreadable.
-    fn extract(&self, id: &str, updated_micros: u64, state: &State) -> Option<Fields> {
-        // A script's entity keeps its old shape until it is migrated.
-        if self.kind.script().is_some_and(|script| script.is_outdated(state)) {
-            return None;
-        }
+    /// A script's entity keeps its old shape until it is migrated.
+    fn is_outdated(&self, state: &State) -> bool {
+        self.kind.script().is_some_and(|script| script.is_outdated(state))
+    }
 
+    /// The values of all indexed fields; `None` if the state is unreadable or outdated.
+    fn extract(&self, id: &str, updated_micros: u64, state: &State) -> Option<Fields> {
+        if self.is_outdated(state) { None } else { self.extract_any(id, updated_micros, state) }
+    }
+
+    /// The same for a state of any version.
+    fn extract_any(&self, id: &str, updated_micros: u64, state: &State) -> Option<Fields> {
         let mut fields = Fields::new(self.fields.len());
         self.kind.extract(state, &self.paths, &mut fields).ok()?;
         for (slot, field) in self.fields.iter().enumerate() {

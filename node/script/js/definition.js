@@ -1,7 +1,7 @@
 // The module "berth/definition": collects the kinds, checks their functions, and describes them as data. Rust checks the data.
 
 import { convertSchemas, noteLibraries } from "berth/judging";
-import { Mistake, checkMembers, isStandard, members, native, parse, placeOf, write } from "berth/shared";
+import { Mistake, checkMembers, isStandard, members, native, parse, placeOf, stringify, write } from "berth/shared";
 
 const REQUIRED = ["name", "state", "initial", "commands", "events", "decide", "evolve"];
 const FUNCTIONS = ["decide", "evolve", "due", "expiresAt", "deletable", "migrate"];
@@ -25,10 +25,17 @@ const UNTYPED =
 
 /** The definitions, by name. */
 export const kinds = new Map();
-/** Pairs of a name and the JSON of a definition. */
+/** The JSON of each kind's name and definition, and the stack of its call of `kind`. */
 const described = [];
 
-export const describe = () => `[${described.join()}]`;
+/** Pairs of a name and a definition, as JSON. Each definition gets the files on which it depends. */
+export function describe() {
+  const sources = parse(native.filesOfKinds(described.map(({ stack }) => stack)));
+  const pairs = described.map(
+    ({ name, json }, at) => `[${name},{"sources":${stringify(sources[at])},${json.slice(1)}]`,
+  );
+  return `[${pairs.join()}]`;
+}
 
 /** A runtime that only runs the kinds skips their checks and their description, which the deployment has had. */
 export function define(definition) {
@@ -37,16 +44,19 @@ export function define(definition) {
     kinds.set(definition.name, definition);
     return definition;
   }
-  const place = native.placeOfKind(new Error().stack);
+  const { stack = "" } = new Error();
+  const place = native.placeOfKind(stack);
+  // A stack that is cut off may lack the file from which the definition comes.
+  const isWhole = stack.trimEnd().split("\n").length < Reflect.get(Error, "stackTraceLimit");
   try {
-    return add(definition, parse(place));
+    return add(definition, parse(place), isWhole ? stack : "");
   } catch (error) {
     if (error instanceof Mistake && !error.isPlaced) error.setPlace(parse(place));
     throw error;
   }
 }
 
-function add(definition, place) {
+function add(definition, place, stack) {
   checkMembers(definition, members(...REQUIRED, ...OPTIONAL), "a kind");
   const { name, migrate } = definition;
   if (typeof name !== "string") throw new Mistake("a kind needs a name");
@@ -88,7 +98,7 @@ function add(definition, place) {
     const json = (body) => (body === undefined ? body : write(body, `a body in start of the kind ${name}`));
     data.start = data.start.map((element) => ({ ...element, bodyJson: json(element.body) }));
   }
-  described.push(`[${write(name, "the name")},${write(data, `the kind ${name}`)}]`);
+  described.push({ name: write(name, "the name"), json: write(data, `the kind ${name}`), stack });
   kinds.set(name, definition);
   return definition;
 }

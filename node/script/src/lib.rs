@@ -10,6 +10,7 @@ mod calls;
 mod clock;
 mod collation;
 mod failures;
+mod imports;
 mod json;
 mod lease;
 mod log;

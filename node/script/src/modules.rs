@@ -1,15 +1,17 @@
 //! Finds the modules that scripts import: the built-in ones by name, and those of the deployment by relative path.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rquickjs::loader::{ImportAttributes, Loader, Resolver};
 use rquickjs::{Ctx, Error, Exception, Module, Object};
 
-use berth_node_entity::script::{Code, Modules, Origins, Place};
+use berth_node_entity::script::{Code, Imports, Modules, Origins, Place};
 
 use crate::bundle::Bundle;
 use crate::failures::place_in;
-use crate::variables;
+use crate::{imports, variables};
 
 const BUILT_IN: &[(&str, &str)] = &[
     ("berth", include_str!("../js/berth.js")),
@@ -55,9 +57,9 @@ const STRICT_EXPORTS: &str = "export const cache = (value) => markCache(value);"
 
 const NEEDS_ESBUILD: &str = "run `npm install --save-dev esbuild` in the project";
 
-/// The text of all modules by name, and the origins of a bundle among them.
+/// The text of all modules by name, the origins of a bundle among them, and the imports that have been resolved so far.
 #[derive(Clone)]
-pub(crate) struct Sources(Arc<Modules>, Option<Arc<Bundle>>);
+pub(crate) struct Sources(Arc<Modules>, Option<Arc<Bundle>>, Arc<Mutex<Imports>>);
 
 /// Loads the user's modules with a last statement that [declares their variables](variables).
 pub(crate) struct Declaring(pub(crate) Sources);
@@ -66,7 +68,8 @@ impl Sources {
     pub(crate) fn new(modules: &Modules) -> Self {
         let mut all = modules.clone();
         all.extend(BUILT_IN.iter().map(|(name, source)| ((*name).to_owned(), (*source).to_owned())));
-        Self(Arc::new(all), Bundle::of(modules).map(Arc::new))
+        let imports = modules.keys().map(|name| (name.clone(), BTreeSet::new())).collect();
+        Self(Arc::new(all), Bundle::of(modules).map(Arc::new), Arc::new(Mutex::new(imports)))
     }
 
     /// Leaves out the exports that the rules of the deployment do not have.
@@ -127,6 +130,23 @@ impl Sources {
         Some(call().filter(|call| call.file == last.file).unwrap_or(last))
     }
 
+    /// The files on which each kind depends, as JSON, with `null` if they are not known. `stacks` are those of the calls of
+    /// `kind`. All modules must have been evaluated.
+    pub(crate) fn files_of_kinds(&self, stacks: &[String]) -> String {
+        let own = self.0.iter().filter(|(name, _)| !is_built_in(name));
+        let own: Modules = own.map(|(name, source)| (name.clone(), source.clone())).collect();
+        let imports = if self.1.is_some() { Origins::imports_of(&own) } else { Some(self.2.lock().clone()) };
+        let imports = imports.unwrap_or_default();
+
+        let callers_in = |stack: &String| -> BTreeSet<String> {
+            let stack = self.unbundled(stack);
+            let files = stack.lines().filter_map(place_in).map(|place| place.file);
+            files.filter(|file| imports.contains_key(file)).collect()
+        };
+        let callers: Vec<_> = stacks.iter().map(callers_in).collect();
+        serde_json::json!(imports::files_of_kinds(&imports, &callers)).to_string()
+    }
+
     fn find(&self, base: &str, specifier: &str) -> Option<String> {
         if !specifier.starts_with("./") && !specifier.starts_with("../") {
             let may_import = base == ENTRY || is_built_in(specifier);
@@ -157,6 +177,9 @@ impl Resolver for Sources {
         _: Option<ImportAttributes<'js>>,
     ) -> rquickjs::Result<String> {
         if let Some(found) = self.find(base, name) {
+            if let Some(imported) = self.2.lock().get_mut(base).filter(|_| !is_built_in(&found)) {
+                imported.insert(found.clone());
+            }
             return Ok(found);
         }
         let depth = base.matches('/').count();
@@ -198,7 +221,7 @@ impl Loader for Declaring {
         name: &str,
         attributes: Option<ImportAttributes<'js>>,
     ) -> rquickjs::Result<Module<'js>> {
-        let Sources(modules, bundle) = &self.0;
+        let Sources(modules, bundle, _) = &self.0;
         let Some(source) = modules.get(name).filter(|_| !is_built_in(name)) else {
             return self.0.load(ctx, name, attributes);
         };

@@ -184,6 +184,9 @@ pub(crate) fn install<'js>(ctx: &Ctx<'js>, shared: &Shared, setting: Setting) ->
     let own = sources.clone();
     let place = move |stack: String| serde_json::json!(own.call_of_kind(&stack)).to_string();
     native.set("placeOfKind", Function::new(ctx.clone(), place)?)?;
+    let own = sources.clone();
+    let files = move |stacks: Vec<String>| own.files_of_kinds(&stacks);
+    native.set("filesOfKinds", Function::new(ctx.clone(), files)?)?;
 
     let own = shared.clone();
     let random = move || (own.draw() as u64 >> 11) as f64 / (1_u64 << 53) as f64;

@@ -97,7 +97,7 @@ impl Case {
         manifest.examples = names.examples()?;
         names.check(&manifest)?;
         check_cluster_version(&manifest, self.committed)?;
-        if let Some(Deployment { modules, manifest: before, .. }) = earlier {
+        if let Some(earlier @ Deployment { modules, manifest: before, .. }) = earlier {
             if *modules == proposal.modules
                 && (before.runtime, &before.examples) == (manifest.runtime, &manifest.examples)
             {
@@ -107,25 +107,25 @@ impl Case {
             changes.extend(Change::of_guards(modules, &proposal.modules));
             changes.extend(self.lost_retries(modules, &manifest));
             changes.extend(self.remarks(before, &manifest, restores));
+            manifest.note_unchanged(earlier);
         }
         let id = DeploymentId {
             time_micros: self.now_micros.max(previous.id.time_micros + 1),
             number: previous.id.number + 1,
         };
-        let next =
+        let mut next =
             Deployment { number: id.number, time_micros: id.time_micros, modules: proposal.modules.clone(), manifest };
-        let kinds =
-            rust.with_deployment(&next, None).map_err(|error| Refusal::Mistake(Mistake::new(error.to_string())))?;
-        match self.effects_on_data(&next, &kinds, &terms) {
+        let mut kinds = kinds_of(&next, &rust)?;
+        let questions = Question::between(&previous.registry, &kinds, &terms);
+        match self.effects_on_data(&next, (&kinds, &questions), &terms) {
             Ok(found) => changes.extend(found),
             Err(needed) => return Ok((needed, None)),
         }
+        if self.keep_fields(&mut next.manifest, &questions, &terms) {
+            kinds = kinds_of(&next, &rust)?;
+        }
         if !terms.is_development {
-            changes.extend(rehearse::new_access(&previous.registry, &kinds, &terms));
-            // Like `kinds`, these lack the indexes of the node's settings, which no deployment takes away.
-            let deployed = earlier.and_then(|earlier| rust.with_deployment(earlier, None).ok());
-            changes.extend(deployed.iter().flat_map(|deployed| rehearse::lost_access(deployed, &kinds)));
-            changes.extend(Change::of_named_indexes(&previous.registry, &kinds, &terms));
+            changes.extend(self.effects_on_callers(&rust, &kinds, &terms));
         }
         changes.extend(self.lifetime_warnings(&kinds));
         let changes = review::judged(changes, &terms, &proposal.accept, history.as_ref());
@@ -141,11 +141,16 @@ impl Case {
     }
 
     /// The changes that depend on what the shards have stored. The error asks for the counts that the submission lacks.
-    fn effects_on_data(&self, next: &Deployment, kinds: &Registry, terms: &Terms) -> Result<Vec<Change>, Decision> {
+    fn effects_on_data(
+        &self,
+        next: &Deployment,
+        (kinds, questions): (&Registry, &[(&str, Question)]),
+        terms: &Terms,
+    ) -> Result<Vec<Change>, Decision> {
         let (uses, earlier) = (&self.submission.uses, self.previous.deployment.as_ref());
-        let of_commands =
-            earlier.map_or(Ok(Vec::new()), |it| review::of_commands([&it.manifest, &next.manifest], uses));
-        let questions = Question::between(&self.previous.registry, kinds, terms);
+        let tries_timers = self.has_wider_trial(terms);
+        let of_commands = earlier
+            .map_or(Ok(Vec::new()), |it| review::of_commands([&it.manifest, &next.manifest], uses, tries_timers));
         let mut counts: Vec<_> = questions.iter().flat_map(|(kind, question)| question.counts(kind)).collect();
         counts.retain(|name| !uses.contains_key(name));
         // Development refuses nothing, and a saved file should serve at once.
@@ -154,8 +159,41 @@ impl Case {
             return Err(Decision::NeedsTrial { commands: of_commands.err().unwrap_or_default(), trial });
         }
         let mut changes = of_commands.map_err(Decision::NeedsUses)?;
-        changes.extend(answers::changes(&questions, kinds, uses));
+        changes.extend(answers::changes(questions, kinds, uses));
         Ok(changes)
+    }
+
+    fn has_wider_trial(&self, terms: &Terms) -> bool {
+        !terms.is_development && self.committed >= ClusterVersion::WIDER_TRIALS
+    }
+
+    /// Notes the indexed fields that migrations keep, by the counts of the trial. Returns false if there is nothing to note.
+    fn keep_fields(&self, next: &mut Manifest, questions: &[(&str, Question)], terms: &Terms) -> bool {
+        let Some(earlier) = &self.previous.deployment else { return false };
+        let mut has_noted = false;
+        for (kind, _) in questions.iter().filter(|(_, question)| *question == Question::Migration) {
+            let fields = match self.has_wider_trial(terms) {
+                true => answers::kept_fields(kind, &self.submission.uses),
+                false => Some(BTreeSet::new()),
+            };
+            if let (Some(fields), Some(before), Some(after)) =
+                (fields, earlier.manifest.kinds.get(*kind), next.kinds.get_mut(*kind))
+            {
+                after.keep_fields(before, fields);
+                has_noted = true;
+            }
+        }
+        has_noted
+    }
+
+    /// The changes of what end users may do, and of the indexes that decisions query.
+    fn effects_on_callers(&self, rust: &Registry, kinds: &Registry, terms: &Terms) -> Vec<Change> {
+        let mut changes = rehearse::new_access(&self.previous.registry, kinds, terms);
+        // Like `kinds`, these lack the indexes of the node's settings, which no deployment takes away.
+        let deployed = self.previous.deployment.as_ref().and_then(|earlier| kinds_of(earlier, rust).ok());
+        changes.extend(deployed.iter().flat_map(|deployed| rehearse::lost_access(deployed, kinds)));
+        changes.extend(Change::of_named_indexes(&self.previous.registry, kinds, terms));
+        changes
     }
 
     /// Warns of deleted and expired entities that keep their ids for longer than their authors may expect.
@@ -228,6 +266,10 @@ impl Case {
         history.spend(&self.submission.proposal.accept);
         Ok(next.encode_with(Some(&history)))
     }
+}
+
+fn kinds_of(deployment: &Deployment, rust: &Registry) -> Result<Registry, Refusal> {
+    rust.with_deployment(deployment, None).map_err(|error| Refusal::Mistake(Mistake::new(error.to_string())))
 }
 
 /// Refuses declarations that the programs of the previous release would not understand.

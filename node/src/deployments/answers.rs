@@ -38,6 +38,19 @@ pub(super) fn changes(
     changes
 }
 
+/// The indexed fields that a kind's migration keeps in every entity. `None` if the trial has found no entity to migrate.
+pub(super) fn kept_fields(kind: &str, uses: &BTreeMap<String, Uses>) -> Option<BTreeSet<String>> {
+    let answer = Answer { kind, question: Question::Migration, uses };
+    let [fine, harmed, failing] = [Tally::Fine, Tally::Harmed, Tally::StillFailing].map(|tally| answer.of(tally));
+    if harmed.is_partial || harmed.count + failing.count > 0 {
+        return Some(BTreeSet::new());
+    }
+
+    let prefix = answer.name(Tally::Kept);
+    let in_all = uses.iter().filter(|(_, kept)| kept.count == fine.count);
+    (fine.count > 0).then(|| in_all.filter_map(|(name, _)| name.strip_prefix(&prefix)).map(str::to_owned).collect())
+}
+
 impl Answer<'_> {
     fn changes(&self, proposed: &Registry) -> Vec<Change> {
         match self.question {

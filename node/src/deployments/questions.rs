@@ -11,11 +11,11 @@ pub(super) enum Question {
     /// Whether the migration works, and its results fit into the named indexes.
     Migration,
     /// Whether the migration gives away parts of the deleted entities, which it converts only when they are undeleted. So they
-    /// keep their state version, and every deployment asks that. Its findings count among those of [`Self::Migration`].
+    /// keep their state version, and every change of the kind asks that. Its findings count among those of [`Self::Migration`].
     Undeletion,
     /// Whether another schema of the same state version loses values.
     Values,
-    /// Whether timers ring at other times. `due` may call any function, so every deployment asks that.
+    /// Whether timers ring at other times. `due` may call any function, so every change of the kind asks that.
     Timers,
     /// The same for `expiresAt`.
     Expiry,
@@ -51,6 +51,10 @@ pub(super) enum Tally {
     Lost(Loss),
     /// Its migration gives end users more. The subject for `--accept` follows the name of the count.
     Disclosed,
+    /// Its migration leaves an indexed field as it is. The field follows likewise.
+    Kept,
+    /// Its timer runs a command that goes away. The command follows likewise.
+    Stranded,
 }
 
 impl Question {
@@ -85,6 +89,10 @@ impl Question {
             }
 
             let Some((old, new)) = old.script().zip(new.script()) else { continue };
+            // Its functions give the results that they give now.
+            if new.definition().unchanged_since.is_some() {
+                continue;
+            }
             if old.has_guard() && new.has_guard() {
                 all.push((name, Self::Guard));
             }
@@ -134,6 +142,8 @@ impl Question {
             Tally::Lost(Loss::Unfilled) => "unfilled",
             Tally::Lost(Loss::Forgettable) => "forgettable",
             Tally::Disclosed => "disclosed ",
+            Tally::Kept => "kept ",
+            Tally::Stranded => "stranded ",
         };
         format!("{kind} {question} {tally}")
     }

@@ -5,16 +5,20 @@ use std::slice;
 
 use berth_shared::views::release_view::{self, Uses};
 
+use super::questions::{Question, Tally};
 use super::uses::{ALL_BODIES, BODIES};
 use crate::entity::script::{Change, History, Manifest, Terms};
 
-/// The changes that can strand messages, timers or calls. The error lists the names to count, if `uses` lacks one.
+/// The changes that can strand messages, timers or calls. The error lists the names to count, if `uses` lacks one. With
+/// `tries_timers`, the trial counts the timers, and so reaches all of them.
 pub(super) fn of_commands(
     [before, after]: [&Manifest; 2],
     uses: &BTreeMap<String, Uses>,
+    tries_timers: bool,
 ) -> Result<Vec<Change>, Vec<String>> {
     let (lost, stricter): (Vec<_>, _) = (after.lost_commands(before).collect(), after.stricter_commands(before));
-    let mut names: Vec<_> = lost.iter().map(|(kind, command)| format!("{kind}/{command}")).collect();
+    let scope = if tries_timers { BODIES } else { "" };
+    let mut names: Vec<_> = lost.iter().map(|(kind, command)| format!("{kind}/{command}{scope}")).collect();
     names.extend(stricter.iter().map(|(kind, command)| format!("{kind}/{command}{BODIES}")));
     let ignoring = after.commands_that_ignore_fields(before);
     names.extend(ignoring.iter().map(|(kind, command)| format!("{kind}/{command}{BODIES}")));
@@ -30,7 +34,12 @@ pub(super) fn of_commands(
         let text = format!("the command {command} ignores fields that it had, and {}", affected(uses, "lose values")?);
         Some(Change::to_accept(kind, &format!("commands/{command}"), text))
     });
-    let lost = lost.into_iter().zip(of_lost).map(|(command, uses)| of_lost_command(command, uses));
+    let lost = lost.into_iter().zip(of_lost).map(|((kind, command), found)| {
+        let mut all = (*found).clone();
+        let timers = uses.get(&(Question::Timers.count(kind, Tally::Stranded) + command)).filter(|_| tries_timers);
+        all.add(timers.cloned().unwrap_or_default());
+        of_lost_command((kind, command), &all)
+    });
     let stricter =
         stricter.into_iter().zip(of_stricter).filter_map(|(command, uses)| of_stricter_command(command, uses));
     let removed = removed.into_iter().zip(of_removed).filter_map(|((kind, _), uses)| {

@@ -16,6 +16,7 @@ use super::uses::TIME_MAX;
 use crate::entity::script::Deployment;
 use crate::health::messages::owned;
 use crate::shard::Shard;
+use crate::shard::kinds::ConfiguredIndex;
 
 /// Entities per turn.
 const PAGE_ROWS: usize = 16;
@@ -105,7 +106,12 @@ impl Deployments {
         let load = move || {
             let own = &program.own().registry;
             let rust = own.without(|kind| own.is_example(kind));
-            rust.with_deployment(&Deployment::decode(&deployment).ok()?, program.host()).ok()
+            let mut kinds = rust.with_deployment(&Deployment::decode(&deployment).ok()?, program.host()).ok()?;
+            // A migration may keep the fields of these too.
+            for ConfiguredIndex { kind, on, with } in program.indexes() {
+                kinds = kinds.clone().add_index(kind, on.clone(), with.clone()).unwrap_or(kinds);
+            }
+            Some(kinds)
         };
         let proposed = self.seams.spawner.blocking(load).await?;
 

@@ -13,7 +13,7 @@ use berth_shared::views::release_view::Uses;
 use super::questions::{Question, Tally};
 use crate::entity::erased::{self, Kind, State};
 use crate::entity::indexes::Indexes;
-use crate::entity::script::{Host, Losses, Pace};
+use crate::entity::script::{Host, Losses, Pace, ScriptCommand, ScriptKind};
 use crate::entity::{Registry, Timestamp};
 use crate::rehearse::judge::{self, Case, Conversion, Folded, Harm, Outline, Shift};
 use crate::shard::Shard;
@@ -36,6 +36,8 @@ pub(super) struct Search {
     /// Those of the proposed kind.
     indexes: Option<Arc<Indexes>>,
     losses: Arc<Losses>,
+    /// The commands of the serving kind that the proposed one lacks.
+    lost_commands: Arc<[String]>,
     /// No further slice of a history is replayed after this time.
     until: BootInstant,
     seams: Seams,
@@ -61,6 +63,7 @@ impl Search {
         let (old, new) = (serving.get(kind)?, proposed.get(kind)?);
         let scripts = old.script().zip(new.script());
         let losses = scripts.map_or_default(|(old, new)| Losses::between(old.definition(), new.definition()));
+        let lost_commands = scripts.into_iter().flat_map(|(old, new)| new.definition().lost_commands(old.definition()));
         Some(Self {
             question,
             serving: old.clone(),
@@ -69,6 +72,7 @@ impl Search {
             serving_indexes: serving.indexes(kind).cloned(),
             indexes: proposed.indexes(kind).cloned(),
             losses: Arc::new(losses),
+            lost_commands: lost_commands.map(str::to_owned).collect(),
             until,
             seams: seams.clone(),
         })
@@ -131,8 +135,10 @@ impl Search {
 
         // The scripts run as slow work, which leaves a worker to commands.
         let (search, shard, entity) = (self.clone(), shard.clone(), key.clone());
-        let examine = move || search.examine(&shard, (&entity, version), &state);
-        match self.seams.spawner.blocking(move || Host::measure(Pace::Slow, examine).0).await {
+        let examine = move || (search.stranded_command(&state), search.examine(&shard, (&entity, version), &state));
+        let (stranded, examined) = self.seams.spawner.blocking(move || Host::measure(Pace::Slow, examine).0).await;
+        let stranded = stranded?.map(|command| self.question.count(self.kind(), Tally::Stranded) + command);
+        match examined {
             Ok((tally, details)) => {
                 self.count(counts, tally, key.as_str());
                 details.into_iter().for_each(|name| add(counts, name, key.as_str()));
@@ -149,6 +155,9 @@ impl Search {
             // Its migration fails. That question reports it, or the entity is deleted and cannot return.
             Err(Stop::Failed(_)) => {}
             Err(stop) => return Err(stop),
+        }
+        if let Some(name) = stranded {
+            add(counts, name, key.as_str());
         }
         Ok(())
     }
@@ -209,13 +218,34 @@ impl Search {
             Question::Migration => {
                 let rewritten = rewritten.first().map(|_| question.count(kind, Tally::Rewritten));
                 let disclosed = self.disclosures(stored, &state, read)?;
-                (Tally::Fine, losses.chain(rewritten).chain(omitting()).chain(disclosed).collect())
+                let kept = self.kept_fields(stored, &state).map(|field| question.count(kind, Tally::Kept) + field);
+                (Tally::Fine, losses.chain(rewritten).chain(omitting()).chain(disclosed).chain(kept).collect())
             }
             Question::Undeletion => (Tally::Fine, losses.chain(self.disclosures(stored, &state, read)?).collect()),
             Question::Indexes => (Tally::Fine, omitting().collect()),
             Question::Unique => (Tally::Fine, newly_unique.into_iter().map(of_member).collect()),
             _ => (Tally::Fine, Vec::new()),
         })
+    }
+
+    /// The indexed fields that the migration leaves as they are, and for which the serving code would make rows of this state.
+    fn kept_fields(&self, stored: &State, migrated: &State) -> impl Iterator<Item = &str> {
+        let version = self.serving.version_of(stored);
+        let serving = self.serving.script().map(ScriptKind::definition);
+        let kept = self.indexes.as_ref().map_or_default(|indexes| indexes.kept_fields(stored, migrated));
+        kept.into_iter().filter(move |field| serving.is_some_and(|it| it.earliest_version_of([*field]) <= version))
+    }
+
+    /// The command of the entity's timer, if that goes away. Blocks.
+    fn stranded_command(&self, stored: &State) -> Result<Option<&'static str>, Stop> {
+        if self.question != Question::Timers || self.lost_commands.is_empty() {
+            return Ok(None);
+        }
+        let name = match self.serving.due(stored) {
+            Err(error) if error.is_passing() => return Err(Stop::Unfinished),
+            due => due.ok().flatten().and_then(|(_, command)| Some(ScriptCommand::of(&command)?.name)),
+        };
+        Ok(name.filter(|name| self.lost_commands.iter().any(|lost| lost == name)))
     }
 
     /// The names of the counts of what the migration gives away. `read` is as for [`judge::migrated`]. Blocks.

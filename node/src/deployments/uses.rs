@@ -65,9 +65,12 @@ impl Deployments {
 impl Search<'_> {
     /// Returns false if a limit has ended the search.
     async fn shard(&mut self, shard: &Shard) -> Result<bool, store::Error> {
-        for mut rows in
-            [RowSort::Sent, RowSort::Call, RowSort::Backlogged, RowSort::Parked, RowSort::Timer].map(Rows::under)
-        {
+        // Postponed messages are stored among the timers, of which there may be millions.
+        let wants_timers = self.found.uses.keys().any(|name| name.matches('/').count() == 1);
+        let due = (wants_timers || shard.machine().agenda.may_have_any_postponed()).then_some(RowSort::Timer);
+
+        let sorts = [RowSort::Sent, RowSort::Call, RowSort::Backlogged, RowSort::Parked].into_iter().chain(due);
+        for mut rows in sorts.map(Rows::under) {
             loop {
                 let page = shard.agenda(rows.clone(), PAGE_ROWS).await?;
                 let Some((last, _)) = page.last() else { break };

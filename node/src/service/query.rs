@@ -93,7 +93,7 @@ impl Service {
                 let prepared = self.prepare(&selection, plan, view, now + deadline.since(now) * 9 / 10, deadline);
                 let read = async move {
                     let (query, not_hosted) = prepared?;
-                    let state_version = query.plan.deployed_version();
+                    let state_version = query.plan.deployed_version(false);
                     let first = query.shards.first();
                     let rows_max = first.map_or(0, |(reader, ..)| reader.shard.definitions().query_rows_max());
                     let mut totals = query.totals(aggregates, rows_max).await?;
@@ -138,7 +138,7 @@ impl Service {
             }
 
             let (query, not_hosted) = prepared?;
-            let state_version = query.plan.deployed_version();
+            let state_version = query.plan.deployed_version(paging.wants_state);
             let (mut page, included) = query.page_with_relatives(paging).await?;
             complete(&mut page.coverage, not_hosted, &owners, has_member);
             Ok(if has_includes {

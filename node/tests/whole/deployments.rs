@@ -102,6 +102,16 @@ async fn deployments_reach_halves_and_late_nodes() {
     assert_eq!(state, json!({ "shape": 1, "total": 2, "migrations": [1] }));
 }
 
+/// Without an owner, a shard needs further rounds, as one with many entities does.
+#[tokio::test(start_paused = true)]
+async fn harmless_releases_outlast_a_round() {
+    let mut cluster = start(3, |_| {}).await;
+    deploy(&cluster, upload(TALLY, 1, 0)).await;
+    add(&cluster, 12).await;
+    cluster.stop(2).await;
+    assert_eq!(deploy(&cluster, upload(TALLY, 2, 1)).await.deployment.unwrap().number, 2);
+}
+
 #[tokio::test(start_paused = true)]
 async fn unchanged_indexes_are_not_rebuilt() {
     let mut cluster = start(1, |_| {}).await;
@@ -163,7 +173,7 @@ async fn examples_give_way_unless_used() {
 #[tokio::test(start_paused = true)]
 async fn settings_wait_for_their_kind() {
     let cluster = start(1, |config| {
-        config.feed.kinds = vec!["tally".to_owned()];
+        config.feed.kinds = vec!["tally".to_owned(), "berth-import".to_owned()];
         config.indexes = vec![IndexConfig { kind: "tally".to_owned(), on: vec!["total".to_owned()], with: Vec::new() }];
     })
     .await;

@@ -58,6 +58,7 @@ mod stopping;
 mod successors;
 mod threads;
 mod trials;
+mod unchanged;
 mod unique_values;
 mod watched_defaults;
 mod wire;

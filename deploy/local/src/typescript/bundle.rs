@@ -47,6 +47,7 @@ pub(super) fn of(
         origins.note(file, source.as_bytes());
     }
     note_packages(esbuild, &bundled, &mut origins);
+    note_imports(&bundled, &mut origins);
 
     let unreadable = || Mistake::new("the source map that esbuild has written cannot be read");
     let mut mappings = bundled.map.mappings(&bundled.code).ok_or_else(unreadable)?;
@@ -80,6 +81,20 @@ fn note_packages(esbuild: &Esbuild, bundled: &Bundled, origins: &mut Origins) {
     }
     for (name, sources) in packages {
         origins.note(name, sources.into_iter().collect::<String>().as_bytes());
+    }
+}
+
+/// Notes who imports what, from which nodes tell the kinds that a deployment changes. A package counts as one file.
+fn note_imports(bundled: &Bundled, origins: &mut Origins) {
+    fn name_of(input: &str) -> Option<&str> {
+        let file = file_of(input);
+        paths::in_package(file).map(|(package, _)| package).or_else(|| is_own(file).then_some(file))
+    }
+
+    for (importer, input) in &bundled.inputs {
+        let Some(name) = name_of(importer) else { continue };
+        let imported = input.imports.iter().filter(|import| bundled.inputs.contains_key(&import.path));
+        origins.note_imports(name, imported.filter_map(|import| name_of(&import.path)));
     }
 }
 

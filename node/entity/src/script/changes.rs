@@ -121,13 +121,19 @@ impl Change {
     }
 }
 
+impl Definition {
+    /// The commands of `before` that this definition lacks. A removed kind loses none.
+    pub fn lost_commands<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a str> {
+        let is_served = !before.is_removed && !self.is_removed;
+        only_in(&before.commands, &self.commands).filter(move |_| is_served).map(String::as_str)
+    }
+}
+
 impl Manifest {
     /// The commands of `previous` that go away, each with its kind. Removed kinds do not count, because they need consent anyway.
     pub fn lost_commands<'a>(&'a self, previous: &'a Self) -> impl Iterator<Item = (&'a str, &'a str)> {
         let kept = previous.kinds.iter().filter_map(|(kind, before)| Some((kind, before, self.kinds.get(kind)?)));
-        kept.filter(|(_, before, after)| !before.is_removed && !after.is_removed).flat_map(|(kind, before, after)| {
-            only_in(&before.commands, &after.commands).map(|command| (kind.as_str(), command.as_str()))
-        })
+        kept.flat_map(|(kind, before, after)| after.lost_commands(before).map(|command| (kind.as_str(), command)))
     }
 
     /// The commands of `previous` that now ignore a field which they had, each with its kind.

@@ -156,8 +156,9 @@ impl ScriptKind {
     }
 
     /// Describes the defaults that an index has in its rows, in place of fields that stored states lack. Empty if there are none.
-    pub(crate) fn defaults_in(&self, index: &berth_types::index::Definition) -> String {
-        let added = self.defaults.get(&self.definition.state_version).into_iter().flatten();
+    /// It has rows of the states from `earliest_version` on.
+    pub(crate) fn defaults_in(&self, index: &berth_types::index::Definition, earliest_version: u32) -> String {
+        let added = self.defaults.range(earliest_version..=self.definition.state_version).flat_map(|(_, all)| all);
         let used = added.filter(|added| index.fields().any(|field| added.covers(&FieldPath::parse(field))));
         used.map(|added| format!(" {}={}", added.path(), added.value)).collect::<Vec<_>>().concat()
     }

@@ -11,8 +11,10 @@ use serde_json::{Map, Value, json};
 use berth_types::schema::Schema;
 
 use super::evolution::{self, Inherited, Lineage};
+use super::sameness::{Stamp, hash_of_sources};
 use super::{
-    Change, Code, Deployment, Failure, Host, Modules, Place, RUNTIME, Terms, changes, interned, libraries, short_hash,
+    Change, Code, Deployment, Failure, Host, Modules, Origins, Place, RUNTIME, Terms, changes, interned, libraries,
+    short_hash,
 };
 use crate::access::{Earlier, Names, ancestor_field, shown_path};
 use crate::{Allow, Registry, Retention, Start, Unique, Who, violations};
@@ -101,6 +103,16 @@ pub struct Definition {
     pub(super) migrate_hash: Option<String>,
     #[serde(skip_serializing_if = "Lineage::is_empty")]
     pub(super) lineage: Lineage,
+    /// A hash of the kind's files, and of all that they import.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) sources_hash: Option<String>,
+    /// The deployment that has last changed the kind's code, unless it is this one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unchanged_since: Option<Stamp>,
+    /// The indexed fields that migrations have left as they were, each with the earliest state version that has its values.
+    /// Deployments before cluster version 24 have none.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) kept_fields: BTreeMap<String, u32>,
 }
 
 /// How a state of an earlier version is converted.
@@ -226,6 +238,9 @@ impl Manifest {
             all.extend(followed.map_err(refused)?);
             after.shown_earlier = before.shown_below(after.state_version);
             after.added_earlier = before.added_below(after.state_version);
+            if after.state_version == before.state_version {
+                after.kept_fields.clone_from(&before.kept_fields);
+            }
             after.renews_timers = before.has_had_due() || after.has_due();
             // This lets the timers of a removed kind be dropped.
             after.renews_timers |= after.is_removed && before.has_expiry();
@@ -269,7 +284,7 @@ impl Manifest {
     #[must_use]
     pub fn with_first_runtime(mut self) -> Self {
         for definition in self.kinds.values_mut() {
-            (definition.initial_json, definition.migrate_hash) = (None, None);
+            (definition.initial_json, definition.migrate_hash, definition.sources_hash) = (None, None, None);
             definition.start.iter_mut().for_each(|started| started.body_json = None);
         }
         Self { runtime: 0, ..self }
@@ -278,21 +293,25 @@ impl Manifest {
     fn describe(host: &Host, modules: &Modules, terms: &Terms) -> Result<Self, Failure> {
         let runtime = terms.runtime();
         let described = host.engine.describe(&Code::new(modules.clone(), runtime))?;
-        let mut manifest = Self { runtime, ..Self::read(&described)? };
+        let mut manifest = Self { runtime, ..Self::read(&described, modules)? };
         for definition in manifest.kinds.values_mut() {
             definition.is_strict = modules.contains_key(super::STRICT_MODULE);
         }
         Ok(manifest)
     }
 
-    fn read(described: &str) -> Result<Self, Failure> {
+    fn read(described: &str, modules: &Modules) -> Result<Self, Failure> {
         let unreadable = |error| Failure::invalid(format!("the kinds cannot be described as JSON: {error}"));
+        let contents = Origins::files_of(modules);
         let mut kinds = BTreeMap::new();
         for (name, json) in serde_json::from_str::<Vec<(String, Value)>>(described).map_err(unreadable)? {
             let place = serde_json::from_value::<Place>(json["place"].clone()).ok();
             let words = json["migrateSource"].as_str().map(|source| source.split_whitespace().collect::<String>());
             let migrate_hash = words.map(|source| short_hash(source.as_bytes()));
-            let definition = serde_path_to_error::deserialize(json).map(|read| Definition { migrate_hash, ..read });
+            let files = serde_json::from_value::<BTreeSet<String>>(json["sources"].clone()).ok();
+            let sources_hash = Some(hash_of_sources(modules, &contents, files.as_ref()));
+            let definition =
+                serde_path_to_error::deserialize(json).map(|read| Definition { migrate_hash, sources_hash, ..read });
             let refused = |cause| Failure::invalid(format!("the kind {name} {cause}")).at(place.clone());
             let definition = definition.map_err(|error| refused(format!("has an invalid {error}")))?;
             if kinds.insert(name.clone(), definition).is_some() {
@@ -382,6 +401,7 @@ impl Definition {
         self.commands.retain(|name, _| self.internal.contains(name));
         self.access.retain(|rule| matches!(rule, Rule::Read { .. } | Rule::Delete { .. }));
         (self.presence, self.broadcasts) = (None, Map::new());
+        (self.sources_hash, self.unchanged_since) = (None, None);
         let (functions, start, endpoints, erasing) = Default::default();
         Self { is_removed: true, migrate: Migrate::None, place: None, functions, start, endpoints, erasing, ..self }
     }

@@ -35,6 +35,7 @@ pub mod places;
 mod plain;
 mod refinements;
 mod running;
+mod sameness;
 mod schemas;
 mod splice;
 mod states;
@@ -62,9 +63,10 @@ pub use kind::{ScriptCommand, ScriptKind};
 pub use losses::{Loss, Losses};
 pub use manifest::{Definition, Manifest, Migrate};
 pub(crate) use newer::NewerFields;
-pub use origins::{Origin, Origins};
+pub use origins::{Imports, Origin, Origins};
 pub use running::Request;
 pub(crate) use running::Waiting;
+pub use sameness::Stamp;
 pub use usage::{BusyEntity, CommandTotals};
 
 /// Type of the event that gives an entity the state of a higher version. Its data is `{"from":0,"to":1}`.

@@ -1,14 +1,17 @@
 //! The files from which a bundle was made. `berth` bundles a project into one module, whose last line is a comment with the JSON of
 //! [`Origins`]. So errors can name the user's own files, and a node that knows nothing of this still runs the bundle. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Modules, short_hash};
+use super::{Modules, STRICT_MODULE, short_hash};
 
 const COMMENT: &str = "\n//# berthOrigins=";
+
+/// The files and packages that each one imports, by name.
+pub type Imports = BTreeMap<String, BTreeSet<String>>;
 
 /// Its JSON is stored, so its members never change their meaning.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +22,12 @@ pub struct Origins {
     marks: Vec<(u32, u32, u32, u32)>,
     /// A hash of each of the user's files and of each package, by name.
     hashes: BTreeMap<String, String>,
+    /// Release 0.7.0 wrote neither this nor the next.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    imports: Imports,
+    /// A hash of the code that the files have produced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    code: Option<String>,
     /// The offset of the last mark, while marks are added.
     #[serde(skip)]
     end: u32,
@@ -46,6 +55,21 @@ impl Origins {
         Self::of(modules).map_or_else(|| modules.clone(), |origins| origins.hashes)
     }
 
+    /// The imports of each file and package. `None` unless they describe all code of these modules, which they do not after
+    /// an edit of the bundle.
+    pub fn imports_of(modules: &Modules) -> Option<Imports> {
+        let (code, _) = modules.get(Self::BUNDLE)?.rsplit_once(COMMENT)?;
+        let is_alone = modules.keys().all(|name| name == Self::BUNDLE || name == STRICT_MODULE);
+        let origins = Self::of(modules).filter(|it| is_alone && it.code == Some(short_hash(code.as_bytes())))?;
+        Some(origins.imports)
+    }
+
+    /// Notes imports of a file or a package. It must be called for each of them, also if it has none.
+    pub fn note_imports<'a>(&mut self, name: &str, imported: impl IntoIterator<Item = &'a str>) {
+        let others = imported.into_iter().filter(|other| *other != name);
+        self.imports.entry(name.to_owned()).or_default().extend(others.map(str::to_owned));
+    }
+
     /// Says that the bundle comes from `origin`, from this offset on. Offsets must not fall.
     pub fn mark(&mut self, offset: u32, origin: Origin<'_>) {
         let (distance, (line, column)) = (offset.saturating_sub(self.end), origin.position.unwrap_or_default());
@@ -66,9 +90,11 @@ impl Origins {
     }
 
     /// The modules of the deployment that has `code` as its bundle.
-    pub fn with_code(&self, code: &str) -> Modules {
+    pub fn with_code(mut self, code: &str) -> Modules {
+        self.code = (!self.imports.is_empty()).then(|| short_hash(code.trim_end().as_bytes()));
+
         // Texts and numbers always encode. In JavaScript, these two characters would end the comment.
-        let json = serde_json::to_string(self).unwrap_or_default();
+        let json = serde_json::to_string(&self).unwrap_or_default();
         let json = json.replace('\u{2028}', "\\u2028").replace('\u{2029}', "\\u2029");
         [(Self::BUNDLE.to_owned(), format!("{}{COMMENT}{json}", code.trim_end()))].into()
     }
@@ -124,5 +150,18 @@ mod tests {
         assert_eq!(all.map(|(offset, _)| (offset, read.at(offset).unwrap())), all);
         assert_eq!(read.at(1), None);
         assert_eq!(read.own_parts(30), std::slice::from_ref(&(10..30)));
+    }
+
+    #[test]
+    fn imports_count_only_for_their_code() {
+        let mut origins = Origins::default();
+        origins.note_imports("a.ts", ["a.ts", "zod"]);
+        let mut modules = origins.with_code("code\n");
+        assert!(modules[Origins::BUNDLE].contains(r#""imports":{"a.ts":["zod"]},"code":""#));
+        assert_eq!(Origins::imports_of(&modules), Some([("a.ts".to_owned(), ["zod".to_owned()].into())].into()));
+
+        modules.values_mut().for_each(|text| text.insert(0, ';'));
+        assert_eq!(Origins::imports_of(&modules), None);
+        assert_eq!(Origins::imports_of(&Origins::default().with_code("code")), None);
     }
 }

@@ -90,7 +90,14 @@ pub async fn list_with_states(
     let wanted = part.entries.iter().map(|entry| {
         let damaged = |_| store::Error::damaged("entities", entry.id.as_bytes(), store::RowError::Field("an id"));
         let (key, (reader, _, term)) = (EntityKey::new(&kind, &entry.id).map_err(damaged)?, &owned[entry.source]);
-        Ok(states::PageEntity { reader, warrant: Warrant::Lease(*term), key, version: entry.version, view: None })
+        Ok(states::PageEntity {
+            reader,
+            warrant: Warrant::Lease(*term),
+            key,
+            version: entry.version,
+            view: None,
+            state_version: None,
+        })
     });
     let wanted = wanted.collect::<Result<Vec<_>, store::Error>>()?;
     let id_bytes: usize = part.entries.iter().map(|entry| entry.id.len()).sum();

@@ -6,12 +6,16 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 
+use berth_node_entity::erased;
+use berth_node_entity::script::{Host, Pace};
 use berth_node_storage::store;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
+use berth_shared::running;
 use berth_shared::seam::BootInstant;
 
 use crate::reads::end_user::EndUser;
@@ -34,6 +38,8 @@ pub(crate) struct PageEntity<'a> {
     pub(crate) version: Version,
     /// The view in which the entity has `version`. Without one, the state may be of a later version.
     pub(crate) view: Option<SharedView>,
+    /// If it is set, a state of an earlier version is returned as its migration will leave it.
+    pub(crate) state_version: Option<u32>,
 }
 
 /// Returns the first states as JSON with their versions, and `None` for one that cannot be read. The page must end where they do:
@@ -86,8 +92,38 @@ impl PageEntity<'_> {
             }
             None => self.read_stored(until).await?,
         };
+        let past = match past {
+            Past::State { version, json, state_version: Some(stored) } if Some(stored) < self.state_version => {
+                Box::pin(self.converted(version, json, stored)).await
+            }
+            past => past,
+        };
         // A replica that was replaced meanwhile may have another history under the same versions.
         Ok(if reader.confirm_key(*warrant, key).await.is_ok() { past } else { Past::Late })
+    }
+
+    /// Runs the kind's `migrate`, and writes nothing. It counts as slow work, so it leaves a worker to commands.
+    async fn converted(&self, version: Version, json: Bytes, stored: u32) -> Past {
+        let shard = &self.reader.shard;
+        let kind = shard.newest_registry().get(self.key.kind()).cloned();
+        let Some(kind) = kind.filter(|kind| Some(kind.state_version()) == self.state_version) else {
+            return Past::Late;
+        };
+        if self.reader.owned_in().is_none() {
+            return Past::Unreadable;
+        }
+
+        let key = self.key.clone();
+        let convert = move || -> Result<Bytes, erased::Error> {
+            let script = kind.script().ok_or(erased::Error::Foreign(kind.name()))?;
+            let state = kind.upcast_state(stored, &json)?;
+            kind.state_json(&running::within(&key, || script.migrate(&state))?.state)
+        };
+        match shard.seams.spawner.blocking(move || Host::measure(Pace::Slow, convert).0).await {
+            Ok(json) => Past::State { version, json, state_version: self.state_version },
+            Err(error) if error.is_passing() => Past::Late,
+            Err(_) => Past::Unreadable,
+        }
     }
 
     async fn read_stored(&self, until: BootInstant) -> Result<Past, store::Error> {

@@ -3,12 +3,14 @@
 //!
 //! The mark has only the count, so each owner searches the kind once, and then watches the entities that it has found.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use berth_node_storage::store;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
+use parking_lot::Mutex;
 
 use super::Owner;
 use crate::Shard;
@@ -21,17 +23,22 @@ const ENTITIES_AT_ONCE: usize = 128;
 const WATCHED_MAX: usize = 256;
 const LOOK_PAUSE: Duration = Duration::from_secs(2);
 
+/// The results of an owner's searches by kind, each with its mark. They outlast the deployments that leave the kind unchanged.
+#[derive(Clone, Default)]
+pub(super) struct Found(Arc<Mutex<BTreeMap<String, (MigrationMark, LeftBehind)>>>);
+
 /// Returns once no entity is left behind. `mark` is that of a finished pass.
-pub(super) async fn run(owner: &Owner, kind: &str, mark: MigrationMark) {
+pub(super) async fn run(owner: &Owner, kind: &str, mark: MigrationMark, found: Found) {
+    let known = found.0.lock().get(kind).filter(|(of, _)| *of == mark).map(|(_, left)| left.clone());
     if mark.failed > 0 {
-        let left = LeftBehind { watched: Vec::new(), unwatched: mark.failed };
-        let job = Watch { owner: owner.clone(), kind: kind.to_owned(), mark, left };
+        let left = known.unwrap_or(LeftBehind { watched: Vec::new(), unwatched: mark.failed });
+        let job = Watch { owner: owner.clone(), kind: kind.to_owned(), mark, left, found };
         owner.pass(Name::Migrating, kind, job).finish().await;
     }
 }
 
 /// The entities of a kind that exist, and lack a state of its present version.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct LeftBehind {
     watched: Vec<(EntityKey, Version)>,
     /// The number of the others at the last search. They are searched again once no watched one is left.
@@ -43,6 +50,7 @@ struct Watch {
     kind: String,
     mark: MigrationMark,
     left: LeftBehind,
+    found: Found,
 }
 
 impl Job for Watch {
@@ -57,7 +65,7 @@ impl Job for Watch {
     }
 
     async fn step(&mut self, (): (), _: &AgreedClock) -> Result<Next<()>, Wait> {
-        let Self { owner, kind, mark, left } = self;
+        let Self { owner, kind, mark, left, found } = self;
         if has_any_changed(&owner.shard, left.watched.clone()).await? {
             let keys = left.watched.iter().map(|(key, _)| key.clone()).collect();
             left.watched = left_behind_among(&owner.shard, kind, keys).await?;
@@ -72,6 +80,7 @@ impl Job for Watch {
             mark.failed = count;
             owner.commit(Name::Migrating, kind, vec![mark.row(kind)]).await;
         }
+        found.0.lock().insert(kind.clone(), (mark.clone(), left.clone()));
         Ok(if count > 0 { Next::At(()) } else { Next::End })
     }
 }

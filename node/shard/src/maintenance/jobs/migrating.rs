@@ -16,9 +16,13 @@ use crate::state::kinds::Kinds;
 /// Entities per step.
 const ENTITIES_AT_ONCE: usize = 128;
 
-pub(super) async fn run(owner: &Owner, kinds: &Kinds) {
+pub(super) async fn run(owner: &Owner, kinds: &Kinds, found: &left_behind::Found) {
     let migrated = kinds.migrated().filter(|_| owner.internal.runs_kinds);
-    let passes: Vec<_> = migrated.map(|(kind, version)| migrate_kind(owner, kind, version, kinds.id.number)).collect();
+    let passes = migrated.map(|(kind, version)| async move {
+        let mark = migrate_kind(owner, kind, version, kinds.last_change(kind).number).await;
+        left_behind::run(owner, kind, mark, found.clone()).await;
+    });
+    let passes: Vec<_> = passes.collect();
     join_all(passes).await;
 }
 
@@ -48,13 +52,14 @@ pub(super) async fn migrate(owner: &Owner, kind: &str, keys: Vec<EntityKey>) -> 
     owner.pass(Name::Migrating, kind, batch).finish().await.failed
 }
 
-async fn migrate_kind(owner: &Owner, kind: &str, state_version: u32, deployment: u64) {
+/// Returns the mark of the finished pass.
+async fn migrate_kind(owner: &Owner, kind: &str, state_version: u32, deployment: u64) -> MigrationMark {
     let mut mark = owner.shard.machine().agenda.migration(kind, state_version).under(deployment);
     if let Some(after) = mark.after.clone() {
         let job = Migrating { owner: owner.clone(), kind: kind.to_owned(), deployment, mark };
         mark = owner.pass(Name::Migrating, kind, job).at(after).finish().await.mark;
     }
-    left_behind::run(owner, kind, mark).await;
+    mark
 }
 
 struct Migrating {

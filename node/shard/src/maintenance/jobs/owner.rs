@@ -8,7 +8,7 @@ use berth_node_storage::record::AgendaChange;
 use berth_node_storage::store::Purpose;
 use berth_shared::part::Part;
 
-use super::{claiming, erasing, indexing, migrating, renewing, starting, sweeping, undeleting};
+use super::{claiming, erasing, indexing, left_behind, migrating, renewing, starting, sweeping, undeleting};
 use crate::Shard;
 use crate::executor::agenda::mailbox::InternalMailbox;
 use crate::group::{Group, while_owning};
@@ -53,12 +53,13 @@ impl Owner {
     }
 
     async fn follow_deployments(&self, part: Part) {
+        let left_behind = left_behind::Found::default();
         loop {
             let kinds = self.shard.kinds();
             let work = async {
                 tokio::join!(
                     starting::run(self, part),
-                    migrating::run(self, &kinds),
+                    migrating::run(self, &kinds, &left_behind),
                     renewing::run_for_scripts(self, &kinds),
                     claiming::run(self),
                     migrating::run_for_reads(self),

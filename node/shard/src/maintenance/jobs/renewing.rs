@@ -1,5 +1,5 @@
 //! Sets the timers of a kind anew, because a new release may want them earlier, or have the first ones. A kind in Rust tells that by
-//! its state version or its shape. For a script, every deployment counts, because `due` may call any function. Each step commits its timers
+//! its state version or its shape. A script tells it by a change of any file on which it depends. Each step commits its timers
 //! together with a [`TimerMark`] or a [`RenewalMark`], from which the next owner continues.
 //!
 //! It only adds rows, and so cannot conflict with commands: a row that is not its entity's timer is corrected when it is due.
@@ -50,7 +50,8 @@ pub(super) async fn run_for_scripts(owner: &Owner, kinds: &Kinds) {
         script.map(ScriptKind::definition).is_some_and(|it| it.has_expiry() || (it.renews_timers && it.has_due()))
     };
     let renewed = kinds.registry.iter().filter(is_renewed);
-    let renewals: Vec<_> = renewed.map(|kind| renew_script(owner, kind, kinds.id.time_micros)).collect();
+    let renewals: Vec<_> =
+        renewed.map(|kind| renew_script(owner, kind, kinds.last_change(kind.name()).time_micros)).collect();
     join_all(renewals).await;
 }
 

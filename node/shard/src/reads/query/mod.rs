@@ -216,8 +216,12 @@ impl Source {
             // The gateway then asks for a newer view.
             (Some(family), Some(held), _) if held.preparations < family.number => Err(Error::ViewLost),
             (Some(_), ..) => Ok(&plan.scans[0]),
-            (None, _, Some(migrated)) => Err(Error::Migrating { shard: shard.id.0, migrated }),
-            (None, _, None) => complete_scan(plan, view, shard.id.0),
+            // Only the owner can convert the states that a page returns.
+            (None, _, Some(migrated)) if plan.kept_scans().next().is_none() || self.reader.owned_in().is_none() => {
+                Err(Error::Migrating { shard: shard.id.0, migrated })
+            }
+            (None, _, Some(_)) => complete_scan(plan.kept_scans(), view, shard.id.0),
+            (None, _, None) => complete_scan(plan.scans.iter(), view, shard.id.0),
         }
     }
 
@@ -329,10 +333,10 @@ fn warn_of_unreadable(shard: &Shard, plan: &Plan, id: &str) {
     }
 }
 
-/// Returns the first of the plan's indexes that has all rows in this view.
-fn complete_scan<'p>(plan: &'p Plan, view: &View, shard: u16) -> Result<&'p Scan, Error> {
+/// Returns the first of these indexes that has all rows in this view.
+fn complete_scan<'p>(scans: impl Iterator<Item = &'p Scan>, view: &View, shard: u16) -> Result<&'p Scan, Error> {
     let mut done = 0;
-    for scan in &plan.scans {
+    for scan in scans {
         match view.index_progress(scan.hash)? {
             Progress::Building { entities_done } if !planted::is(Bug::IncompleteIndexAnswers) => {
                 done = entities_done.max(done);

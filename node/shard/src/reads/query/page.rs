@@ -63,6 +63,7 @@ pub(super) async fn read(query: Query, paging: Paging) -> Result<(Page, Vec<Incl
                 key,
                 version: entity.version,
                 view: views.get(&origin).cloned(),
+                state_version: plan.migrated_to,
             })
         });
         let wanted = wanted.collect::<Result<Vec<_>, store::Error>>()?;

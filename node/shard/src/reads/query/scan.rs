@@ -61,6 +61,8 @@ pub struct Plan {
 #[derive(Debug)]
 pub(super) struct Scan {
     pub(super) hash: u64,
+    /// The index has the rows of entities from this state version on.
+    pub(super) earliest_version: u32,
     pub(super) filter: Filter,
     /// For each field of the requested index, its place in a stored row.
     pub(super) places: Vec<usize>,
@@ -131,9 +133,16 @@ impl Plan {
         })
     }
 
-    /// The state version of a deployed kind; 0 for any other.
-    pub fn deployed_version(&self) -> u32 {
-        self.migrated_to.unwrap_or(0)
+    /// The state version that the answer names. Answers of nodes fit together if they name the same one, so without states
+    /// it is the earliest that has the values of the requested fields. It is 0 unless the kind is deployed.
+    pub fn deployed_version(&self, has_states: bool) -> u32 {
+        let earliest = || self.indexes.earliest_version_of(self.index.fields().map(query::declared_field));
+        self.migrated_to.map_or(0, |version| if has_states { version } else { earliest() })
+    }
+
+    /// The indexes whose rows the kind's migration leaves as they are.
+    pub(super) fn kept_scans(&self) -> impl Iterator<Item = &Scan> {
+        self.scans.iter().filter(|scan| Some(scan.earliest_version) < self.migrated_to)
     }
 
     /// Makes pages have the relatives to which they refer.
@@ -171,6 +180,7 @@ impl Scan {
         let parent = key::parent_kind(&selection.kind);
         Ok(Self {
             hash: declared.hash,
+            earliest_version: declared.earliest_version,
             filter: Filter::new(stored, &selection.conditions).map_err(Error::Invalid)?,
             places: selection.index.fields().filter_map(|field| stored.position(field)).collect(),
             on: stored.on.len(),

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use super::scan::Scan;
 use super::{Query, Source, check_reader};
-use crate::Shard;
 use crate::state::derived::maintained::Generation;
 use crate::state::derived::wanted::{FamilyRows, Prepared};
 
@@ -16,7 +16,7 @@ impl Query {
     /// whole shard, as it does when that is complete anyway, or when the family was not ready in time.
     pub(super) async fn await_family(&self, source: &Source) -> Option<Prepared> {
         let (family, shard) = (self.plan.family.as_ref()?, &source.reader.shard);
-        if (source.migrating.is_none() && self.has_complete_index(shard)) || source.reader.owned_in().is_none() {
+        if self.has_complete_index(source) || source.reader.owned_in().is_none() {
             return None;
         }
 
@@ -24,10 +24,11 @@ impl Query {
         Box::pin(shard.seams.spawner.timeout(patience, self.prepare(source, family))).await?
     }
 
-    fn has_complete_index(&self, shard: &Shard) -> bool {
-        let (plan, machine) = (&self.plan, shard.machine());
-        let mut hashes = plan.scans.iter().map(|scan| &scan.hash);
-        hashes.any(|hash| machine.derived.index_status(&plan.kind, *hash).is_some_and(|status| status.is_complete))
+    fn has_complete_index(&self, source: &Source) -> bool {
+        let (plan, machine) = (&self.plan, source.reader.shard.machine());
+        let is_complete =
+            |scan: &Scan| machine.derived.index_status(&plan.kind, scan.hash).is_some_and(|status| status.is_complete);
+        if source.migrating.is_some() { plan.kept_scans().any(is_complete) } else { plan.scans.iter().any(is_complete) }
     }
 
     async fn prepare(&self, source: &Source, family: &FamilyRows) -> Option<Prepared> {

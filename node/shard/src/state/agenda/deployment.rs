@@ -17,7 +17,7 @@ use bytes::Bytes;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MigrationMark {
     pub state_version: u32,
-    /// The number of the deployment that began the pass. A later one tries the failed entities again.
+    /// The number of the deployment that began the pass. A later one that changes the kind tries the failed entities again.
     pub begun_by: u64,
     /// Entities that are in the state version. The halves of a split inherit this and `failed`.
     pub migrated: u64,

@@ -274,6 +274,11 @@ impl Agenda {
         self.postponed.is_some() && self.removed_while_counting.is_none()
     }
 
+    /// False if it is certain that the shard has no postponed message.
+    pub fn may_have_any_postponed(&self) -> bool {
+        !self.has_counted_postponed() || self.postponed.as_ref().is_some_and(|tally| tally.bytes() > 0)
+    }
+
     /// False if it is certain that no postponed message is addressed to this entity or to a relative.
     pub(crate) fn may_have_postponed(&self, entity: &EntityKey) -> bool {
         !self.has_counted_postponed() || self.postponed.as_ref().is_some_and(|tally| tally.has_family_of(entity))

@@ -6,7 +6,7 @@
 //!
 //! | key | row |
 //! | --- | --- |
-//! | lane, `renewal/`, kind | time of the deployment (8, little-endian); the [`Lap`] (1); the last id that is done; a zero byte; the id at which the pass ends |
+//! | lane, `renewal/`, kind | time of the deployment that has changed the kind (8, little-endian); the [`Lap`] (1); the last id that is done; a zero byte; the id at which the pass ends |
 
 use berth_node_storage::record::{AgendaChange, RowSort};
 use bytes::Bytes;

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use berth_node_entity::Registry;
-use berth_node_entity::script::Deployment;
+use berth_node_entity::script::{Deployment, Stamp};
 use berth_node_entity::uniqueness::UniqueFields;
 use berth_node_storage::record::Batch;
 use berth_node_storage::store;
@@ -50,6 +50,13 @@ impl Kinds {
     pub(crate) fn migrated(&self) -> impl Iterator<Item = (&str, u32)> {
         let kinds = self.deployment.iter().flat_map(|deployment| &deployment.manifest.kinds);
         kinds.filter(|(_, kind)| !kind.is_removed).map(|(name, kind)| (name.as_str(), kind.state_version))
+    }
+
+    /// The deployment that has last changed the code of a deployed kind. Its passes belong to that one.
+    pub(crate) fn last_change(&self, kind: &str) -> DeploymentId {
+        let stamp =
+            self.deployment.as_ref().and_then(|deployment| deployment.manifest.kinds.get(kind)?.unchanged_since);
+        stamp.map_or(self.id, |Stamp { number, time_micros }| DeploymentId { time_micros, number })
     }
 }
 
@@ -130,9 +137,9 @@ impl Shard {
     /// The passes that run or have left entities behind, by kind.
     pub fn migrations(&self) -> Vec<(String, MigrationMark)> {
         let (kinds, machine) = (self.kinds(), self.machine());
-        let marks = kinds
-            .migrated()
-            .map(|(kind, version)| (kind.to_owned(), machine.agenda.migration(kind, version).under(kinds.id.number)));
+        let marks = kinds.migrated().map(|(kind, version)| {
+            (kind.to_owned(), machine.agenda.migration(kind, version).under(kinds.last_change(kind).number))
+        });
         marks.filter(|(_, mark)| mark.after.is_some() || mark.failed > 0).collect()
     }
 
