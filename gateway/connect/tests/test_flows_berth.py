@@ -128,7 +128,7 @@ class OwnCluster(unittest.TestCase):
             reader = flow.connector(variables={**variables, "BERTH_TOKEN": keys["reader"]})
             export = ("export", "--family", f"counter/{flow.name}")
             self.assertIn("name the kinds to export: counter", reader.run(*export).stderr)
-            self.assertEqual(reader.run(*export, "counter").returncode, 0)
+            self.assertIn("1 record written", reader.run(*export, "counter", "--states").stderr)
 
             copy = f"""
                 [flows.copy]
