@@ -247,7 +247,8 @@ async fn a_command_migrates_what_the_pass_has_left() {
     let due = "due: ({ all }) => (all.includes('rang') ? null : { at: 0, command: 'add', body: { n: 'rang' } })";
     deploy(&cluster, &list(&format!("stateVersion: 1, {migrate}, {due}"))).await;
     assert_eq!(post(&cluster, "list/a/add", json!({ "n": 2 })).await.status, 500);
-    assert_eq!(state(&cluster, "list/a").await, json!({ "all": [1] }));
+    // A read of the state would migrate it too.
+    assert_eq!(types(&cluster, "list/a").await, ["added"]);
     // A rejected command writes no event, so only the migration can have set the timer.
     assert_eq!(post(&cluster, "list/a/add", json!({ "n": 13 })).await.json()["reason"], "unlucky");
     cluster.pass(2).await;
