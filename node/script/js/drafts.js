@@ -5,7 +5,18 @@
 // draft: it moves its members into the proxy's target and drops its traps, so it is then an ordinary array or object. The new state
 // is written as a patch (node/entity/src/script/patch.rs), in which all that is untouched is a reference to the text.
 
-import { DEPTH_MAX, checksKeys, native, parse, stringify, watcher, wellFormed, write, writePlain } from "berth/shared";
+import {
+  DEPTH_MAX,
+  checksKeys,
+  lookupIn,
+  native,
+  parse,
+  stringify,
+  watcher,
+  wellFormed,
+  write,
+  writePlain,
+} from "berth/shared";
 
 /**
  * @typedef {[from: number, start: number, end: number, isList: boolean, value: unknown]} Found The value is missing if it gets a draft.
@@ -16,12 +27,18 @@ import { DEPTH_MAX, checksKeys, native, parse, stringify, watcher, wellFormed, w
  * @property {(start: number, end: number, key: string | number) => Found | undefined} find
  * @property {(start: number, end: number) => [number, string]} last The number of members, and the JSON of the last name.
  * @property {(start: number, end: number) => any[]} open
+ * @property {(start: number, end: number) => any} parse Undefined unless that costs less than drafts of the members.
+ * @property {(start: number, end: number, json: string) => string} compare The patch that makes `json` of this part.
  * @property {(patch: string) => Text | string} patched
  * @property {Text} [origin] The text from which a series of patches has made this one.
  * @property {(oldStart: number, oldEnd: number, start: number, end: number) => [string, Found][][]} changes The members that only a
  *   part of `origin` has, and those that only a part of this text has.
  * @property {ArrayBuffer} [weight]
- * @property {Map<string, Batch>} [inherited] By path, the batches with which its arrays begin. They are of the text before it.
+ * @property {Map<string, [start: number, end: number]>} [parsed] By path, the large parts that were parsed whole.
+ * @property {Inherited} [inherited]
+ *
+ * By path, the arrays to which the last event has only appended. Each has the batch with which it begins, if it had one.
+ * @typedef {Map<string, Batch | null>} Inherited
  *
  * The drafts of all items of an array, whose places count from its start until one of them is touched. If an event only appends to
  * a copy of the array, the next event gets the same drafts, so that a command with many events does not make them again each time.
@@ -38,6 +55,8 @@ const { isArray } = Array;
 export const LARGE_BYTES = 4096;
 /** After this many searches in its text, a draft opens, because the script probably visits all members. */
 const SEARCHES_MAX = { large: 128, small: 8 };
+/** An array opens earlier if a script walks along its items: after one for each 4 KiB, but at least this many. */
+const STEPS_MIN = 16;
 /** The value of a deleted member. */
 const GONE = Symbol("gone");
 /** Thrown for a value that JSON cannot hold. */
@@ -45,6 +64,7 @@ const UNFIT = Symbol("unfit");
 
 /** @type {WeakMap<object, Draft>} By proxy. */
 const drafts = new WeakMap();
+const draftBehind = lookupIn(/** @type {any} */ (drafts));
 
 /** A state that may be large. It is made when a function first needs it, which after a command's last event none may. */
 class Large {
@@ -134,7 +154,7 @@ function writePatch(text, value) {
   }
 }
 
-/** @type {(before: Text, patch: string, inherited: Map<string, Batch>) => Text | string} */
+/** @type {(before: Text, patch: string, inherited: Inherited) => Text | string} */
 function following(before, patch, inherited) {
   const text = before.patched(patch);
   return typeof text === "string" ? text : Object.assign(text, { inherited, origin: before.origin ?? before });
@@ -338,7 +358,7 @@ function entryOf(draft, key) {
   if (isList && !isIndex(key)) return undefined;
   if (isList && text.inherited?.has(path)) return void open(draft);
   const searchesMax = end - start >= LARGE_BYTES ? SEARCHES_MAX.large : isList ? 0 : SEARCHES_MAX.small;
-  if (draft.searches++ >= searchesMax) return void open(draft);
+  if (draft.searches++ >= searchesMax || (isList && isWalked(draft, +key))) return void open(draft);
   const found = text.find(start, end, isList ? +key : stringify(key));
   if (found === undefined) return undefined;
   const value = memberOf(draft, key, found);
@@ -346,6 +366,13 @@ function entryOf(draft, key) {
   if (typeof value === "object") note(draft, key, entry, value);
   return entry;
 }
+
+/** @type {(draft: Draft, index: number) => boolean} */
+const isWalked = ({ searches, start, end, entries }, index) =>
+  searches > STEPS_MIN &&
+  searches * LARGE_BYTES > end - start &&
+  entries !== null &&
+  (entries.has(`${index - 1}`) || entries.has(`${index + 1}`));
 
 /**
  * The entry for a new member, if that comes last.
@@ -369,7 +396,9 @@ function open(draft) {
   const { target } = draft;
   if (draft.isOpen) return target;
   touch(draft);
-  if (!inherit(draft)) fill(draft);
+  // The events that go on appending share the drafts of the items, but each would have to parse them again.
+  const isAppended = draft.text.inherited?.has(draft.path);
+  if (!(isAppended ? inherit(draft) : parseWhole(draft))) fill(draft);
   for (const [key, { value }] of draft.entries ?? []) {
     if (value === GONE) delete target[key];
     else target[key] = value;
@@ -378,6 +407,21 @@ function open(draft) {
   draft.entries = null;
   setPrototypeOf(draft, draft.mayBeLooped ? LOOPED : OPEN);
   return target;
+}
+
+/** @type {(draft: Draft) => boolean} Like `fill`, with plain values for all members, if they are simple. */
+function parseWhole({ text, start, end, path, target }) {
+  const members = end - start < LARGE_BYTES ? undefined : text.parse(start, end);
+  if (members === undefined) return false;
+  (text.parsed ??= new Map()).set(path, [start, end]);
+  assign(target, members);
+  return true;
+}
+
+/** @type {(target: any, members: any) => void} */
+function assign(target, members) {
+  if (isArray(target)) for (let at = 0; at < members.length; at++) target[at] = members[at];
+  else Object.assign(target, members);
 }
 
 /** @type {(draft: Draft) => void} Puts the members of a draft's text into its target. */
@@ -402,8 +446,7 @@ function fill({ text, start, end, path, target, entries }) {
       : draftOf(text, parts[at + 1], parts[at + 2], parts[at + 3], isList ? itemPath : pathOf(path, false, key));
     if (batch !== null) join(batch, members[key]);
   }
-  if (isList) for (let at = 0; at < members.length; at++) target[at] = members[at];
-  else Object.assign(target, members);
+  assign(target, members);
 }
 
 /** @type {(draft: Draft) => boolean} */
@@ -423,7 +466,7 @@ function inherit(draft) {
   const { text, start, end, path, target } = draft;
   const batch = text.inherited?.get(path);
   text.inherited?.delete(path);
-  if (batch === undefined || batch.isTouched || batch.text === text || !isArray(target)) return false;
+  if (!batch || batch.isTouched || batch.text === text || !isArray(target)) return false;
   Object.assign(batch, { text, start, path, bytes: end - 1 - start });
   const { items } = batch;
   for (let at = items.length, count = text.last(start, end)[0]; at < count; at++) {
@@ -433,7 +476,7 @@ function inherit(draft) {
     if (isDraft) join(batch, items[at]);
     else batch.isTouched = true;
   }
-  for (let at = 0; at < items.length; at++) target[at] = items[at];
+  assign(target, items);
   return true;
 }
 
@@ -447,7 +490,7 @@ function batchAtStart(text, list) {
 }
 
 /**
- * @typedef {{ text: Text, batches: Map<string, Batch> }} Patching The old text, and the batches that the new one inherits.
+ * @typedef {{ text: Text, batches: Inherited }} Patching The old text, and the batches that the new one inherits.
  * @type {(patching: Patching, value: any, depth: number, path: string) => string}
  */
 function patchOf(patching, value, depth, path) {
@@ -459,13 +502,16 @@ function patchOf(patching, value, depth, path) {
   if (draft?.text === text && !draft.isOpen) return patchOfEntries(patching, draft, depth, path);
   if (draft !== undefined) value = open(draft);
   if (typeof value === "string" && !value.isWellFormed() && checksKeys()) throw UNFIT;
-  const plain = typeof value === "string" ? stringify(value) : writePlain(value, depth, watcher);
+  if (typeof value === "string") return stringify(value);
+  const plain = leadsToParsed(text, value, path) ? undefined : writePlain(value, depth, watcher);
   if (plain !== undefined) return plain;
   if (!isContainer(value)) throw UNFIT;
   watcher?.(value);
+  if (isArray(value) && checksKeys() && native.countKeys(value) !== value.length) throw UNFIT;
+  const compared = patchOfParsed(patching, value, depth, path);
+  if (compared !== undefined) return compared;
   const parts = [];
   if (isArray(value)) {
-    if (checksKeys() && native.countKeys(value) !== value.length) throw UNFIT;
     const [batch, inner] = [batchAtStart(text, value), pathOf(path, true, 0)];
     if (batch !== undefined) parts.push(reference(batch.start + 1, batch.start + batch.bytes));
     // The path must name one array, which it may not if keys can be lost.
@@ -481,6 +527,40 @@ function patchOf(patching, value, depth, path) {
     parts.push(`${stringify(name)}:${patchOf(patching, member, depth + 1, pathOf(path, false, name))}`);
   }
   return `{${parts.join()}}`;
+}
+
+/** @type {(text: Text, value: unknown, path: string) => boolean} True at and above the place of a part that was parsed whole. */
+function leadsToParsed({ parsed }, value, path) {
+  if (parsed === undefined || typeof value !== "object" || value === null) return false;
+  for (const inner of parsed.keys()) if (inner.startsWith(path)) return true;
+  return false;
+}
+
+/**
+ * Nothing has noted the changes of a part that was parsed whole. So the value in its place is written whole, and compared with it.
+ * Undefined for any other value, and for one that has more drafts than a script can fetch before the part opens.
+ * @type {(patching: Patching, value: any, depth: number, path: string) => string | undefined}
+ */
+function patchOfParsed({ text, batches }, value, depth, path) {
+  const place = text.parsed?.get(path);
+  if (place === undefined) return undefined;
+  const names = isArray(value) ? undefined : keys(value);
+  const members = names === undefined ? [] : { ...value };
+  if (names === undefined) assign(members, value);
+
+  const drafted = [];
+  for (let at = 0, count = (names ?? value).length; at < count; at++) {
+    const key = names === undefined ? at : names[at];
+    if (draftBehind(members[key]) !== undefined && drafted.push(key) > SEARCHES_MAX.large) return undefined;
+  }
+  for (const key of drafted) members[key] = open(draftBehind(members[key]));
+
+  const json = writePlain(members, depth, watcher);
+  if (json === undefined || json.length < LARGE_BYTES) return json;
+  const [start, end] = place;
+  const patch = text.compare(start, end, json);
+  if (patch.startsWith(`[${reference(start + 1, end - 1)},`)) batches.set(path, null);
+  return patch;
 }
 
 /** @type {(patching: Patching, draft: Draft, depth: number, path: string) => string} */

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use rquickjs::convert::List;
 use rquickjs::{Ctx, Exception, Function, IntoJs, Object, Result, Value};
 
@@ -12,6 +13,9 @@ use crate::machine::MEMORY_BYTES_MAX;
 
 /// An array or object with less text than this is parsed at once, because a draft of it would cost more.
 const TINY_BYTES: usize = 32;
+/// A draft costs about as much as parsing and writing this many values, or this much text.
+const VALUES_PER_DRAFT: usize = 12;
+const BYTES_PER_DRAFT: usize = 512;
 
 /// Returns a string, or for a large state the object that `js/drafts.js` calls `Text`.
 pub(crate) fn state<'js>(ctx: &Ctx<'js>, json: &str) -> Result<Value<'js>> {
@@ -54,6 +58,22 @@ fn text_from<'js>(ctx: &Ctx<'js>, origin: Arc<Outline>, outline: Arc<Outline>) -
         _ => ctx.json_parse(shallow(&members(&ctx, &own, start, end)?)),
     };
     text.set("open", Function::new(ctx.clone(), open)?)?;
+
+    let own = outline.clone();
+    let parse = move |ctx: Ctx<'js>, start: usize, end: usize| {
+        let is_simple = are_simple(&members(&ctx, &own, start, end)?);
+        own.json().get(start..end).filter(|_| is_simple).map(|json| ctx.json_parse(json)).transpose()
+    };
+    text.set("parse", Function::new(ctx.clone(), parse)?)?;
+
+    let own = outline.clone();
+    let compare = move |ctx: Ctx<'js>, start: usize, end: usize, json: String| {
+        let old = members(&ctx, &own, start, end)?;
+        let json = Bytes::from(json);
+        let patch = Outline::new(json.clone()).and_then(|new| Some(patch::between(&old, &new.members(0..json.len())?)));
+        std::str::from_utf8(patch.as_deref().unwrap_or(&json))?.into_js(&ctx)
+    };
+    text.set("compare", Function::new(ctx.clone(), compare)?)?;
 
     let (first, own) = (origin.clone(), outline.clone());
     let changes = move |ctx: Ctx<'js>, old_start: usize, old_end: usize, start: usize, end: usize| -> Result<_> {
@@ -104,6 +124,17 @@ fn listed<'js>(ctx: &Ctx<'js>, members: &Members<'_>, indexes: &[usize]) -> Resu
 
 fn gets_draft(json: &[u8]) -> bool {
     json.len() >= TINY_BYTES && matches!(json[0], b'[' | b'{')
+}
+
+/// True if parsing all members costs less than the drafts that they would get. Commas stand for values, also those in texts.
+#[expect(clippy::naive_bytecount, reason = "the members are short")]
+fn are_simple(members: &Members<'_>) -> bool {
+    let drafts = members.all().filter(|member| gets_draft(member.value())).count();
+    let lengths = || members.all().map(|member| member.text.len());
+    let values = members.all().map(|member| 1 + member.text.iter().filter(|byte| **byte == b',').count());
+    lengths().all(|length| length < LARGE_BYTES)
+        && lengths().sum::<usize>() <= drafts * BYTES_PER_DRAFT
+        && values.sum::<usize>() <= drafts * VALUES_PER_DRAFT
 }
 
 /// A JSON array. Its first item is the container, with its start in place of each value that gets a draft. Each such value then

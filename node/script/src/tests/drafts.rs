@@ -37,7 +37,7 @@ fn random_commands_give_the_same_bytes_with_and_without_drafts() {
     // Two deployments, each with its own workers.
     let owners = [kind_of(source), kind_of(&format!("{source}\n"))];
     let (plain, mut state) = (&*owners[0], owners[0].initial());
-    for command in 0..24 {
+    for command in 0..36 {
         let seed = |event| 1 + (random_value(command, event) % 2_000_000_000) as u32;
         let seeds: Vec<u32> = (0..=command as u64 % 3).map(seed).collect();
         let owner = &*owners[seeds[0] as usize % 2];
@@ -62,7 +62,15 @@ fn an_event_writes_only_its_change() {
     let code = Code::new(modules(&kind_with("(_, { n }) => set(n)", LIST)), RUNTIME);
     let items: Vec<Value> = (0..500).map(|id| json!({ "id": id, "text": "a text of some length" })).collect();
     let (pool, state) = (Pool::new(PATIENT), json!({ "n": items }).to_string());
-    for program in ["state.n[250].id++", "state.n.push({ id: 1, text: '' })", "delete state.n[499].text"] {
+    for program in [
+        "state.n[250].id++",
+        "state.n.push({ id: 1, text: '' })",
+        "delete state.n[499].text",
+        "state.n = state.n.map((item) => (item.id === 250 ? { ...item, id: 0 } : item))",
+        "state.n = state.n.filter((item) => item.id !== 3 && item.id !== 400)",
+        "state.n.findLast((item) => item.id === 100).id++",
+        "state.n = [...state.n].sort((one, other) => (one.id + 250) % 500 - (other.id + 250) % 500)",
+    ] {
         let input = json!(["set", { "n": program }]).to_string();
         let invocation = Invocation { kind: "a", function: Function::Replay, state: &state, input: &input, seed: 0 };
         let output = pool.invoke(&code, &[invocation], Pace::Quick).remove(0).output.unwrap();
@@ -104,6 +112,12 @@ fn large_states_are_refused_as_small_ones_are() {
         ("state.n[7]['😀'[0]] = 1", "n.7 is an object with half of an emoji in a key"),
         ("state.n[-1] = state.n[0]", r#"n is an array with the key "-1""#),
         ("state.n[7].id = state", "a cycle"),
+        ("state.n.find((item) => item.id === 400).id = 'a'", "at '/n/400/id'"),
+        ("state.n.find((item) => item.id === 400).id = NaN", "n.400.id is NaN"),
+        ("state.n = state.n.map((item) => (item.id === 400 ? undefined : item))", "n.400 is undefined"),
+        ("state.n = state.n.map((item) => ({ ...item, text: '😀'[0] }))", "n.0.text is a text with half of an emoji"),
+        ("state.n.map((item) => item.id); state.n.name = 1", r#"n is an array with the key "name""#),
+        ("state.n.map((item) => item.id); state.n[400].id = state.n", "a cycle"),
         ("state.n = Array(60).fill(state.n)", "1048576"),
     ] {
         let refusal = |state: &State| run(&*kind, state, json!({ "n": program })).unwrap_err().to_string();
@@ -115,7 +129,7 @@ fn large_states_are_refused_as_small_ones_are() {
 
 #[test]
 fn many_events_give_the_bytes_of_single_commands() {
-    const STEPS: [&str; 10] = [
+    const STEPS: [&str; 11] = [
         "state.list = [...state.list, item]",
         "state.list = state.list.concat(item, item)",
         "state = { ...state, list: [...state.list, item], head: state.head + 'é' }",
@@ -126,6 +140,7 @@ fn many_events_give_the_bytes_of_single_commands() {
         "state.list.push(item); state.head = state.list[n % 200].text",
         "state.list = [...state.list, n % 5 ? item : { id: 1 }].slice(0, n % 3 ? undefined : -2)",
         "state.other[n % 200].id++; state.list[n % 200].id--",
+        "state.list = state.list.map((one) => (one.id === n % 200 ? { ...one, text: 'é' } : one))",
     ];
     let more = "state: t.any(), events: { set: t.any() }, \
         initial: { head: '', ...Object.fromEntries(['list', 'other'].map((name) => [name, Array.from({ length: 220 }, (_, id) => ({ id, text: 'a text of some length' }))])) }, \
@@ -153,11 +168,12 @@ fn appending_events_reuse_the_drafts_of_a_list() {
     let evolve = "evolve: { set(state) { const n = [...state.n], id = +(calls === n[300]); calls = n[300]; \
         return { n: [...n, { id, text: 'a text of some length' }] }; } }";
     let more = format!("{LIST}, state: t.any(), {evolve}");
-    let kind = kind_of(&kind_with("() => ({ events: Array(3).fill(set(0).events[0]) })", &more));
+    let kind = kind_of(&kind_with("() => ({ events: Array(4).fill(set(0).events[0]) })", &more));
     let accepted = run(&*kind, &kind.initial(), json!({})).unwrap();
     let state: Value = serde_json::from_slice(&kind.state_json(&accepted.state).unwrap()).unwrap();
-    assert_eq!([500, 501, 502].map(|at| &state["n"][at]["id"]), [0, 1, 1]);
-    assert!(is_splice(&accepted.events[2].data));
+    // The first event parses the list, and the second makes the drafts.
+    assert_eq!([500, 501, 502, 503].map(|at| &state["n"][at]["id"]), [0, 0, 1, 1]);
+    assert!(accepted.events[1..].iter().all(|event| is_splice(&event.data)));
 }
 
 #[test]

@@ -3,8 +3,12 @@
 import { kind, t } from "berth";
 
 const range = (length, make) => Array.from({ length }, (_, n) => make(n));
-const item = (n) => ({ id: n, title: `é😀 "${n}"\n\u0001`, at: { x: n }, points: range(n % 9, (x) => [x, n / 4]) });
+const item = (n) => ({ id: n, title: `é😀 "${n}"\n\u0001`, at: { x: n }, points: range(n % 13, (x) => [x, n / 4]) });
+// A draft parses such members whole when it opens.
+const row = (n) => ({ id: n, title: `é😀 "${n % 40}", and some more text`, at: { x: n % 3 } });
 const PARTS = {
+  rows: () => range(90, row),
+  table: () => Object.fromEntries(range(75, (n) => [`k${n}`, row(n)])),
   list: () => range(70, item),
   named: () => Object.fromEntries(range(70, (n) => [`k${n}`, item(n)])),
   numbered: () => Object.fromEntries(range(70, (n) => [2 * n, item(n)])),
@@ -100,7 +104,7 @@ function scramble(state, seed) {
   };
   const seen = [];
   for (let steps = 1 + random(5); steps > 0; steps--) {
-    const it = somewhere(pick(["list", "named", "numbered", "numbers"]));
+    const it = somewhere(pick(Object.keys(PARTS)));
     // The same object may then be in two places, but never in itself.
     const value = pick([-0, null, "aé", item(random(99)), state.shared[random(3)]]);
     const action = pick(random(4) === 0 ? ON_ANY : Array.isArray(it) ? ON_ARRAYS : ON_OBJECTS);
@@ -120,6 +124,7 @@ function scramble(state, seed) {
     () => state,
     () => ({ ...state }),
     () => ({ ...state, list: [...state.list, item(1)].filter((one) => one?.id !== 3) }),
+    () => ({ ...state, rows: state.rows.map((one) => (one?.id === seed % 90 ? { ...one, id: 1 } : one)) }),
     () => Object.freeze(state),
     () => Object.assign(state, ...Object.entries(PARTS).map(([name, make]) => random(3) === 0 && { [name]: make() })),
   ])();
