@@ -152,7 +152,7 @@ class World {
   #skipped = 0;
   /** Has the stack of the last step, for a rejection that is noticed later. */
   #origin;
-  /** The rejection of the last step, and the time and the entities after it. */
+  /** The rejection of the last step and the time after it, and the entities once a check has needed them. */
   #last;
 
   constructor(settings, invariants) {
@@ -225,7 +225,8 @@ class World {
   }
 
   get entities() {
-    return new Entities(this.thenAccepted().#last.entities);
+    this.thenAccepted().#last.entities ??= converse(this.#number, "entities", this.#invariants);
+    return new Entities(this.#last.entities);
   }
 
   get now() {
@@ -250,21 +251,24 @@ class World {
 }
 
 class Entities {
-  #states;
+  /** By kind, and then by id. */
+  #states = new Map();
   #accepted;
 
   constructor({ states, accepted }) {
-    this.#states = states.map(([kind, id, state]) => [kind, id, JSON.parse(state)]);
+    for (const [kind, id, state] of states) {
+      if (!this.#states.has(kind)) this.#states.set(kind, new Map());
+      this.#states.get(kind).set(id, JSON.parse(state));
+    }
     this.#accepted = accepted;
   }
 
   all(kind) {
-    const name = nameOf(kind);
-    return this.#states.filter(([of]) => of === name).map(([, id, state]) => [id, state]);
+    return [...(this.#states.get(nameOf(kind)) ?? [])];
   }
 
   get(kind, id) {
-    return this.all(kind).find(([found]) => found === id)?.[1];
+    return this.#states.get(nameOf(kind))?.get(id);
   }
 
   accepted(kind, command) {

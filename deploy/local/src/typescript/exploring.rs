@@ -34,6 +34,7 @@ pub(super) enum Request {
 pub(super) enum Order {
     Run,
     Step(Value),
+    Entities,
     /// Says whether the invariant of the last question holds.
     Answer(Result<bool, String>),
 }
@@ -89,6 +90,7 @@ fn open(registry: Registry, settings: Value) -> Result<(Sender<Order>, Receiver<
             let result = match order {
                 Order::Run => exploration.run().map(Value::from),
                 Order::Step(step) => exploration.step(step),
+                Order::Entities => exploration.entities(),
                 Order::Answer(_) => Err("an invariant must not take steps".to_owned()),
             };
             // Fails if the test is over, and then no order follows.

@@ -65,7 +65,7 @@ class Scenario {
   #step = "before the first step";
   /** Has the stack of the last step, for a refusal that is noticed later. */
   #origin;
-  /** The effects of the last step, and the entity after it. */
+  /** The effects of the last step, and the version, time and timer after it. */
   #last;
 
   constructor(kind, id) {
@@ -83,8 +83,7 @@ class Scenario {
   }
 
   as(principal, { roles, claims } = {}) {
-    const { seenState, seenEvents } = this.#send({ step: "caller", principal, roles, claims });
-    Object.assign(this.#last, { seenState, seenEvents });
+    this.#send({ step: "caller", principal, roles, claims });
     return this;
   }
 
@@ -155,7 +154,7 @@ class Scenario {
   }
 
   thenState(state) {
-    return this.#compare("state", state, this.#last.state);
+    return this.#compare("state", state, this.state);
   }
 
   thenRelative(entity, state) {
@@ -219,11 +218,11 @@ class Scenario {
   }
 
   thenSees(state) {
-    return this.#compare("state for the caller", state, this.#last.seenState);
+    return this.#compare("state for the caller", state, this.#look("seenState"));
   }
 
   thenSeesEvents(types) {
-    return this.#compare("history for the caller", types, this.#last.seenEvents?.map(({ type }) => type) ?? null);
+    return this.#compare("history for the caller", types, this.#look("seenEvents")?.map(({ type }) => type) ?? null);
   }
 
   thenSeesNothing() {
@@ -231,7 +230,7 @@ class Scenario {
   }
 
   get state() {
-    return JSON.parse(this.thenAccepted().#last.stateJson);
+    return JSON.parse(this.thenAccepted().#look("stateJson"));
   }
 
   get now() {
@@ -251,8 +250,16 @@ class Scenario {
   }
 
   #send(step) {
+    return this.#ask({ step: [this.#number, step] });
+  }
+
+  #look(part) {
+    return this.#ask({ look: [this.#number, part] });
+  }
+
+  #ask(request) {
     try {
-      return ask({ step: [this.#number, step] });
+      return ask(request);
     } catch (cause) {
       throw new Error(`${this.#key}, ${this.#step}: ${cause.message}`, { cause });
     }

@@ -55,7 +55,17 @@ enum Request {
         id: String,
     },
     Step(usize, Value),
+    Look(usize, Part),
     Explore(exploring::Request),
+}
+
+/// The parts of a scenario's entity that grow with its steps. They are sent only when a check needs them.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum Part {
+    StateJson,
+    SeenState,
+    SeenEvents,
 }
 
 #[derive(Deserialize)]
@@ -160,8 +170,14 @@ impl Run {
                 (sessions.len() - 1).into()
             }
             (Request::Step(number, step), Some((_, sessions))) if number < sessions.len() => {
-                sessions[number].step(step).map_err(anyhow::Error::msg)?
+                sessions[number].take(step).map_err(anyhow::Error::msg)?
             }
+            (Request::Look(number, part), Some((_, sessions))) if number < sessions.len() => match part {
+                Part::StateJson => sessions[number].state_json().map(Value::from),
+                Part::SeenState => sessions[number].seen_state(),
+                Part::SeenEvents => sessions[number].seen_events(),
+            }
+            .map_err(anyhow::Error::msg)?,
             (Request::Explore(request), Some(_)) => self.explorations.handle(request).map_err(anyhow::Error::msg)?,
             (Request::Explore(_), None) => anyhow::bail!("run random tests and worlds inside a test"),
             _ => anyhow::bail!("the scenario belongs to no running test"),

@@ -46,6 +46,7 @@ impl Runner {
     pub(super) fn for_relative(&self, key: &EntityKey) -> Self {
         let mut runner = Self::new(self.registry.clone(), key.clone(), self.now);
         runner.receivers.clone_from(&self.receivers);
+        runner.first_expiry = self.first_expiry.clone();
         runner.watch = self.watch.as_ref().map(|_| Watch::new(Vec::new()));
         runner.decisions = u128::from(key.own_hash()) << 64;
         runner

@@ -63,7 +63,8 @@ impl Runner {
 
     /// The entities of the family whose expiry has come.
     pub(super) fn overdue(&self) -> impl Iterator<Item = &Self> {
-        self.relatives.values().chain([self]).filter(|it| it.is_overdue(self.now) && it.key.root() == self.key.root())
+        let all = self.first_expiry.has_come(self.now).then(|| self.relatives.values().chain([self]));
+        all.into_iter().flatten().filter(|it| it.is_overdue(self.now) && it.key.root() == self.key.root())
     }
 
     pub(super) fn is_overdue(&self, now: Timestamp) -> bool {

@@ -25,6 +25,7 @@ mod calls;
 mod deciding;
 mod expiry;
 mod explore;
+mod first_expiry;
 mod key_order;
 mod late;
 mod lifecycle;

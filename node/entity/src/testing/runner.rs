@@ -14,6 +14,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::calls::PendingCall;
+use super::first_expiry::FirstExpiry;
 use super::key_order::KeyOrder;
 use super::late::{Origin, Removals};
 use super::lifecycle::ValueClaims;
@@ -46,6 +47,7 @@ pub(super) struct Runner {
     /// The time that `due` names, or the expiry if that is earlier.
     pub(super) timer: Option<Timestamp>,
     pub(super) expiry: Option<Timestamp>,
+    pub(super) first_expiry: FirstExpiry,
     pub(super) kind: Arc<dyn Kind>,
     pub(super) state: State,
     pub(super) exists: bool,
@@ -183,6 +185,7 @@ impl Runner {
             version: 0,
             timer: None,
             expiry: None,
+            first_expiry: FirstExpiry::default(),
             kind,
             state,
             exists: false,
@@ -484,6 +487,7 @@ impl Runner {
         self.timer = if self.exists { self.kind.due(&self.state)?.map(|(at, _)| at) } else { None };
         self.expiry = if self.exists { self.kind.expires_at(&self.state)? } else { None };
         self.timer = self.timer.into_iter().chain(self.expiry).min();
+        self.first_expiry.note(self.expiry);
         self.check_watched(&again)
     }
 

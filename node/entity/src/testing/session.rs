@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use super::calls::PendingCall;
 use super::key_order::KeyOrder;
 use super::runner::{Effects, Refusal, Runner};
-use super::users::Caller;
+use super::users::{Caller, Filter};
 use crate::erased::State;
 use crate::message::Written;
 use crate::script::shown;
@@ -68,8 +68,22 @@ impl Session {
         Ok(Self { runner, caller: Caller::trusted("") })
     }
 
-    /// Runs a step, and reports its effects and the entity afterwards. An error is a fault of the kind or of the test.
+    /// Like [`take`](Self::take), and also reports the entity afterwards: its state, and what the caller sees of it.
     pub fn step(&mut self, step: Value) -> Result<Value, String> {
+        let is_about_relative = step["step"] == "look-at";
+        let mut report = self.take(step)?;
+        if !is_about_relative {
+            let state = self.state_json()?;
+            report["state"] = parsed(state.as_bytes());
+            report["stateJson"] = state.into();
+            report["seenState"] = self.seen_state()?;
+            report["seenEvents"] = self.seen_events()?;
+        }
+        Ok(report)
+    }
+
+    /// Runs a step, and reports its effects. An error is a fault of the kind or of the test.
+    pub fn take(&mut self, step: Value) -> Result<Value, String> {
         let step = serde_json::from_value(step).map_err(|error| format!("the step is invalid: {error}"))?;
         if let Step::LookAt { entity } = &step {
             return self
@@ -79,7 +93,37 @@ impl Session {
                 .map_err(|error| error.to_string());
         }
         let mut effects = Effects::default();
-        self.run(step, &mut effects).and_then(|()| self.report(effects)).map_err(|error| error.to_string())
+        self.run(step, &mut effects).map_err(|error| error.to_string())?;
+        Ok(self.report(&effects))
+    }
+
+    /// The state, with its keys in their order.
+    pub fn state_json(&self) -> Result<String, String> {
+        let state = self.runner.state_json().map_err(|error| error.to_string())?;
+        Ok(String::from_utf8_lossy(&state).into_owned())
+    }
+
+    /// The state as the caller would read it, or null.
+    pub fn seen_state(&self) -> Result<Value, String> {
+        let state = self.state_json()?.into_bytes();
+        self.seen(self.runner.exists, |filter| match filter {
+            Some((access, additions)) => parsed(&access.state_for(additions, &state, access.state_version())),
+            None => parsed(&state),
+        })
+    }
+
+    /// The history as the caller would read it, or null.
+    pub fn seen_events(&self) -> Result<Value, String> {
+        let runner = &self.runner;
+        self.seen(runner.version > 0, |filter| runner.shown_history(filter).map(|event| event_json(&event)).collect())
+    }
+
+    /// Null unless there is something to read, and the caller may read it. A trusted caller has no filter.
+    fn seen(&self, is_there: bool, show: impl FnOnce(Option<Filter<'_>>) -> Value) -> Result<Value, String> {
+        let is_trusted = self.caller.roles.contains("read");
+        let filter =
+            if is_trusted { None } else { self.runner.filter_for(&self.caller).map_err(|error| error.to_string())? };
+        Ok(if is_there && (is_trusted || filter.is_some()) { show(filter) } else { Value::Null })
     }
 
     fn run(&mut self, step: Step, effects: &mut Effects) -> Result<(), Failed> {
@@ -176,18 +220,9 @@ impl Session {
         Ok(self.runner.commit(&self.runner.kind.state_json(state)?, events)?)
     }
 
-    fn report(&self, effects: Effects) -> Result<Value, Failed> {
+    fn report(&self, effects: &Effects) -> Value {
         let runner = &self.runner;
-        let state = runner.state_json()?;
-        let is_trusted = self.caller.roles.contains("read");
-        let filter = if is_trusted { None } else { runner.filter_for(&self.caller)? };
-        let may_read = is_trusted || filter.is_some();
-        let seen_state = || match filter {
-            Some((access, additions)) => parsed(&access.state_for(additions, &state, access.state_version())),
-            None => parsed(&state),
-        };
-        let seen_events = || runner.shown_history(filter).map(|event| event_json(&event)).collect::<Value>();
-        Ok(json!({
+        json!({
             "events": effects.events.iter().map(event_json).collect::<Value>(),
             "reply": effects.reply.as_deref().map(parsed),
             "refusals": effects.refusals.iter().map(refusal_json).collect::<Value>(),
@@ -195,15 +230,11 @@ impl Session {
             "calls": effects.calls.iter().map(|call| self.call_json(call)).collect::<Value>(),
             "claimed": effects.claimed,
             "released": effects.released,
-            "state": parsed(&state),
-            "stateJson": String::from_utf8_lossy(&state),
             "version": runner.version,
             "exists": runner.exists,
             "now": millis(runner.now),
             "timer": runner.timer.map(millis),
-            "seenState": (may_read && runner.exists).then(seen_state),
-            "seenEvents": (may_read && runner.version > 0).then(seen_events),
-        }))
+        })
     }
 
     fn call_json(&self, call: &Call) -> Value {

@@ -102,21 +102,30 @@ impl Exploration {
         searched.map(|unreached| unreached.describe()).map_err(|finding| finding.describe(&self.plan, instructions))
     }
 
-    /// Takes a step in the world, or none if it is `null`. Returns the step's rejection, the time and the entities.
+    /// Takes a step in the world, or none if it is `null`. Returns the step's rejection and the time.
     pub fn step(&mut self, step: Value) -> Result<Value, String> {
         let request: Option<Request> =
             serde_json::from_value(step).map_err(|error| format!("the step is invalid: {error}"))?;
-        let world = match &mut self.world {
-            Some(world) => world,
-            none => none.insert(Subject::new(&self.plan, start())?),
-        };
+        let world = self.world()?;
         let done = match request {
             Some(request) => Some(world.take(&mut request.into_step()?).map_err(|stop| stop.to_string())?),
             None => None,
         };
-        let Inner::Many(network) = &world.0 else { unreachable!("the plan is about several kinds") };
-        let (rejection, now) = (done.and_then(|mut done| done.rejections.pop()), network.now.as_micros() / 1_000);
-        Ok(json!({ "rejection": rejection, "now": now, "entities": entities_json(&network.entities) }))
+        let rejection = done.and_then(|mut done| done.rejections.pop());
+        Ok(json!({ "rejection": rejection, "now": world.now().as_micros() / 1_000 }))
+    }
+
+    /// The entities of the world, as its invariants get them.
+    pub fn entities(&mut self) -> Result<Value, String> {
+        let Inner::Many(network) = &self.world()?.0 else { unreachable!("the plan is about several kinds") };
+        Ok(entities_json(&network.entities))
+    }
+
+    fn world(&mut self) -> Result<&mut Subject, String> {
+        match &mut self.world {
+            Some(world) => Ok(world),
+            none => Ok(none.insert(Subject::new(&self.plan, start())?)),
+        }
     }
 }
 

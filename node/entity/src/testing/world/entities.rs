@@ -24,14 +24,14 @@ pub struct Entities {
 impl Entities {
     /// The ids and states of a kind's entities, ordered by id. Deleted ones are left out.
     pub fn all<E: Entity>(&self) -> impl Iterator<Item = (&str, &E::State)> {
-        self.existing().filter(|runner| runner.key.kind() == E::KIND).map(|runner| {
-            (runner.key.id(), runner.state.get::<E>().expect("the registry has another type under this kind's name"))
-        })
+        let runners = self.existing().filter(|runner| runner.key.kind() == E::KIND);
+        runners.map(|runner| (runner.key.id(), state_of::<E>(runner)))
     }
 
     /// The state of one entity; `None` if it does not exist.
     pub fn get<E: Entity>(&self, id: &str) -> Option<&E::State> {
-        self.all::<E>().find(|(found, _)| *found == id).map(|(_, state)| state)
+        let runner = self.runners.get(&EntityKey::new(E::KIND, id).ok()?).filter(|runner| self.shows(runner))?;
+        Some(state_of::<E>(runner))
     }
 
     /// Like [`all`](Self::all), as JSON, for states whose fields are private.
@@ -54,8 +54,16 @@ impl Entities {
     }
 
     pub(in crate::testing) fn existing(&self) -> impl Iterator<Item = &Runner> {
-        self.runners.values().filter(|runner| runner.exists && !self.expired.contains(&runner.key))
+        self.runners.values().filter(|runner| self.shows(runner))
     }
+
+    fn shows(&self, runner: &Runner) -> bool {
+        runner.exists && !self.expired.contains(&runner.key)
+    }
+}
+
+fn state_of<E: Entity>(runner: &Runner) -> &E::State {
+    runner.state.get::<E>().expect("the registry has another type under this kind's name")
 }
 
 impl fmt::Debug for Entities {

@@ -11,6 +11,7 @@ use super::Entities;
 use crate::message::Written;
 use crate::system::unique::UniqueValue;
 use crate::testing::expiry::expired_among;
+use crate::testing::first_expiry::FirstExpiry;
 use crate::testing::late::Origin;
 use crate::testing::runner::{Effects, Error, Runner};
 use crate::testing::step::{Done, Fault, KeyOrder, Step, Stop};
@@ -42,6 +43,9 @@ pub(in crate::testing) struct Network {
     /// The entries of `START` that have not run.
     pub(in crate::testing) starts: Vec<EntityKey>,
     pub(in crate::testing) decisions: usize,
+    /// The entities that have ever had a parked result.
+    parking: BTreeSet<EntityKey>,
+    first_expiry: FirstExpiry,
     /// The number of messages that were sent, without answers.
     serial: usize,
     /// True once the invariants at rest have been checked.
@@ -89,6 +93,8 @@ impl Network {
             letters,
             starts,
             decisions: 0,
+            parking: BTreeSet::new(),
+            first_expiry: FirstExpiry::default(),
             serial: 0,
             has_rested: false,
             is_unchecked: [false; 2],
@@ -108,7 +114,10 @@ impl Network {
     pub(in crate::testing) fn take(&mut self, step: &Step) -> Result<Done, Stop> {
         let done = self.run(step)?;
         while self.retry_result()? {}
-        self.entities.expired = expired_among(&self.entities.runners, self.now);
+        self.entities.expired = match self.first_expiry.has_come(self.now) {
+            true => expired_among(&self.entities.runners, self.now),
+            false => BTreeSet::new(),
+        };
         Ok(done)
     }
 
@@ -123,7 +132,9 @@ impl Network {
     }
 
     fn with_parked_results(&self) -> impl Iterator<Item = &EntityKey> {
-        self.entities.runners.iter().filter(|(_, runner)| !runner.parked_results.is_empty()).map(|(key, _)| key)
+        self.parking
+            .iter()
+            .filter(|key| self.entities.runners.get(*key).is_some_and(|it| !it.parked_results.is_empty()))
     }
 
     fn run(&mut self, step: &Step) -> Result<Done, Stop> {
@@ -348,6 +359,9 @@ impl Network {
         if runner.version > version || !effects.relatives.is_empty() {
             self.is_unchecked = [true; 2];
         }
+        if !runner.parked_results.is_empty() {
+            self.parking.insert(key.clone());
+        }
         self.entities.runners = std::mem::take(&mut runner.relatives);
         self.entities.runners.insert(key.clone(), runner);
         Ok((result.map_err(|error| Stop::of(key, &error))?, effects))
@@ -382,7 +396,8 @@ impl Network {
     fn check(&mut self) -> Result<(), Stop> {
         self.entities.expired.clear();
         let is_changed = std::mem::take(&mut self.is_unchecked[0]);
-        let is_at_rest = self.is_at_rest() && std::mem::take(&mut self.is_unchecked[1]);
+        let cares = !self.rules.invariants_at_rest.is_empty();
+        let is_at_rest = cares && self.is_at_rest() && std::mem::take(&mut self.is_unchecked[1]);
         self.has_rested |= is_at_rest && !self.entities.accepted.is_empty();
         let at_rest = self.rules.invariants_at_rest.iter().filter(|_| is_at_rest);
         for invariant in self.rules.invariants.iter().filter(|_| is_changed).chain(at_rest) {
@@ -406,6 +421,7 @@ impl Network {
         Ok(self.entities.runners.entry(key.clone()).or_insert_with(|| {
             let mut runner = Runner::new(registry.clone(), key.clone(), self.now);
             (runner.receivers, runner.watch) = (Some(registry.clone()), Some(Watch::new(Vec::new())));
+            runner.first_expiry = self.first_expiry.clone();
             // Each entity gets random values of its own.
             runner.decisions = u128::from(key.own_hash()) << 64;
             runner
