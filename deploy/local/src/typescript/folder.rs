@@ -105,11 +105,21 @@ impl Sources {
         if mark::is_built(&self.files) == Ok(false) { find_mutations(&self.files) } else { Vec::new() }
     }
 
-    /// The modules that run a file of tests, and the name of the one to begin with.
-    pub(super) fn program<'a>(&self, test: &'a str) -> Result<(Modules, &'a str), Mistake> {
+    /// The modules that run a file of tests, and the name of the one to begin with. `known` collects the files whose
+    /// types are removed, because each file of tests gets all deployed ones.
+    pub(super) fn program<'a>(&self, test: &'a str, known: &mut Modules) -> Result<(Modules, &'a str), Mistake> {
         let (modules, entry) = match &self.esbuild {
             Some(esbuild) => (bundle::of(esbuild, &[test], Purpose::Tests, &mut Vec::new())?, Origins::BUNDLE),
-            None => (stripped(&selection::for_test(&self.files, test))?, test),
+            None => {
+                let mut files = selection::for_test(&self.files, test);
+                let new = files.iter().filter(|(file, _)| !known.contains_key(*file));
+                let new = stripped(new)?;
+                known.extend(new);
+                for (file, code) in &mut files {
+                    code.clone_from(&known[file]);
+                }
+                (files, test)
+            }
         };
         Ok((mark::marked(modules), entry))
     }
@@ -121,11 +131,11 @@ impl Sources {
     }
 }
 
-fn stripped(files: &BTreeMap<String, String>) -> Result<Modules, Mistake> {
+fn stripped<'a>(files: impl IntoIterator<Item = (&'a String, &'a String)>) -> Result<Modules, Mistake> {
     let module = |(file, source): (&String, &String)| {
         Ok((file.clone(), if selection::is_typed(file) { strip(file, source)? } else { source.clone() }))
     };
-    files.iter().map(module).collect()
+    files.into_iter().map(module).collect()
 }
 
 /// Returns `None` for a file that is no source, or that an editor has just renamed. Reads at most one byte beyond `room`.

@@ -105,10 +105,11 @@ pub(crate) fn run(arguments: &Arguments, kinds: &Registry) -> anyhow::Result<Exi
     }
     ensure!(!files.is_empty(), "{} has no tests; their files end with .test.ts", folder.display());
     let run = Arc::new(Mutex::new(run));
+    let mut stripped = Modules::new();
     for (file, other_runner) in files {
         if let Some(runner) = other_runner {
             output::line(&format!("skip  {file}: it is for {runner}"))?;
-        } else if let Err(mistake) = run_file(&run, &file) {
+        } else if let Err(mistake) = run_file(&run, &file, &mut stripped) {
             run.lock().end(Some(mistake))?;
         }
     }
@@ -119,9 +120,9 @@ pub(crate) fn run(arguments: &Arguments, kinds: &Registry) -> anyhow::Result<Exi
     Ok(if *failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn run_file(run: &Arc<Mutex<Run>>, file: &str) -> Result<(), Mistake> {
+fn run_file(run: &Arc<Mutex<Run>>, file: &str, stripped: &mut Modules) -> Result<(), Mistake> {
     file.clone_into(&mut run.lock().file);
-    let (modules, entry) = run.lock().sources.program(file)?;
+    let (modules, entry) = run.lock().sources.program(file, stripped)?;
     run.lock().modules.clone_from(&modules);
     let shared = run.clone();
     let host = move |request: &str| shared.lock().answer(request).map_err(|error| error.to_string());

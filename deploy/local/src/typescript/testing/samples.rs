@@ -51,11 +51,12 @@ pub(crate) fn collect(folder: &Path, own: &Registry) -> anyhow::Result<Vec<Sampl
     };
     let recorder = Arc::new(Mutex::new(Recorder { run, scenarios: Vec::new(), unanswered: None, samples: Vec::new() }));
 
+    let mut stripped = Modules::new();
     for file in files {
         let shared = recorder.clone();
         let host = move |request: &str| shared.lock().answer(request).map_err(|error| error.to_string());
         let ran = sources
-            .program(file)
+            .program(file, &mut stripped)
             .and_then(|(modules, entry)| engine::run_file(&modules, entry, host).map_err(mistake::of_failure));
         if let Err(mistake) = ran {
             eprintln!("berth: the journey may lack the bodies of {file}:\n{}", sources.show(folder, &mistake));
