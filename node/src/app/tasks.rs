@@ -281,6 +281,7 @@ pub(super) fn serve(
         tracing: node.tracing,
         program: node.program.clone(),
         deployments: context.deployments.clone(),
+        descriptions: service::descriptions::Descriptions::default(),
         shard_table: context.links.shard_table.clone(),
         owners: context.standing.owners.clone(),
         metrics: node.metrics.clone(),

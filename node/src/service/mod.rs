@@ -7,6 +7,7 @@ mod callers;
 mod changes;
 mod commands;
 pub mod deliveries;
+pub mod descriptions;
 mod feed;
 mod following;
 mod from_nodes;
@@ -30,7 +31,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_node_entity::catalog;
 use berth_shared::entity_permits::EntityPermits;
 use berth_shared::ids::{ClusterId, ShardId, Term};
 use berth_shared::key::EntityKey;
@@ -79,6 +79,7 @@ use crate::store;
 use backlog::Backlog;
 use callers::Rights;
 use commands::Time;
+use descriptions::Descriptions;
 use following::Watching;
 use listing::Content;
 use owners::Owners;
@@ -103,6 +104,7 @@ pub struct Service {
     pub tracing: Tracing,
     pub program: Arc<Program>,
     pub deployments: Arc<Deployments>,
+    pub descriptions: Descriptions,
     pub shard_table: Arc<ShardTable>,
     /// Holds the consumer groups of a cluster that was replaced.
     pub gate: crate::shard::messaging::calls::CallGate,
@@ -226,7 +228,7 @@ impl Handler for Service {
         match caller.map_or_else(|| Ok(Rights::default()), |caller| self.rights(caller, &request)) {
             Ok(_) if matches!(request, Request::Kinds) && self.awaits_kinds() => self.refuse_kind(reply),
             Ok(_) if caller.is_some() && matches!(request, Request::Kinds) => {
-                send(reply, &Response::Kinds { json: &catalog::shown(&self.registry()) });
+                send(reply, &Response::Kinds { json: &self.descriptions.shown(&self.registry()) });
             }
             Ok(rights) => self.dispatch(request, rights, upcasts, time, reply),
             Err((code, detail)) => refuse(reply, code, &detail),
@@ -334,7 +336,7 @@ impl Service {
                 self.metrics.shed_commands.add(report.commands);
                 reply.send(Bytes::new());
             }
-            Request::Kinds => send(reply, &Response::Kinds { json: &catalog::whole(&self.registry()) }),
+            Request::Kinds => send(reply, &Response::Kinds { json: &self.descriptions.whole(&self.registry()) }),
             Request::Penalties(ask) => send(reply, &Response::Penalties(Box::new(self.penalties.keeper.answer(&ask)))),
             Request::Activity(ask) => {
                 let (activity, calls) = self.program.reports().activity_with_calls(&ask, self.seams.clock.now());

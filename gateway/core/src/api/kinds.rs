@@ -10,14 +10,12 @@ use berth_shared::protocol::message::Response as Reply;
 use bytes::Bytes;
 use http::Response;
 use http::request::Parts;
-use serde_json::value::RawValue;
 
 use super::prefer::Preferences;
 use super::{Api, Body, accept, answer, query_string, uncached};
 use crate::forward::{Acting, Forward};
 use crate::nodes::Nodes;
 use crate::operations::BAD_NODE_RESPONSE;
-use crate::operations::kinds::KindName;
 use crate::operations::problem::Problem;
 
 impl<N: Nodes> Api<N> {
@@ -34,15 +32,20 @@ impl<N: Nodes> Api<N> {
         let _permit = self.operations.entrance.admit()?;
         let (forward, time) = (&self.operations.forward, preferences.deadline());
         let reply = forward.kinds(Acting::Trusted, time).await.map_err(Problem::given_up)?;
-        let response = match reply.response() {
-            Reply::Kinds { json } => match (visible_kinds(forward, json, principal, time).await?, one) {
-                (shown, None) => Ok(answer::json_response([b"{\"kinds\":", &*shown, b"}"].concat().into())),
-                (shown, Some(kind)) => kind_of(&shown, kind),
-            },
-            Reply::Refused(refusal) => Err(Problem::refused(&refusal)),
-            _ => Err(Problem::new(Code::Unavailable, BAD_NODE_RESPONSE)),
+        let json = match reply.response() {
+            Reply::Kinds { json } => json,
+            Reply::Refused(refusal) => return Err(Problem::refused(&refusal)),
+            _ => return Err(Problem::new(Code::Unavailable, BAD_NODE_RESPONSE)),
         };
-        Ok(uncached(response?))
+
+        let body = match one {
+            None => [b"{\"kinds\":", &*visible_kinds(forward, json, principal, time).await?, b"}"].concat().into(),
+            Some(wanted) => {
+                let mut found = visible(forward, json, principal, time, |kind| kind == wanted).await?;
+                found.remove(wanted).ok_or_else(|| Problem::new(Code::UnknownKind, "there is no such kind"))?
+            }
+        };
+        Ok(uncached(answer::json_response(body)))
     }
 
     /// Returns the OpenAPI document, with the kinds that the caller may see.
@@ -67,41 +70,36 @@ pub(super) async fn visible_kinds<'a, N: Nodes>(
     principal: &Principal,
     time: Duration,
 ) -> Result<Cow<'a, [u8]>, Problem> {
-    let grants = &principal.grants;
-    if grants.allow(auth::Role::Read, Target::Everything) {
+    if principal.grants.allow(auth::Role::Read, Target::Everything) {
         return Ok(json.into());
     }
-    let bad_response = || Problem::new(Code::Unavailable, BAD_NODE_RESPONSE);
-    let for_users = match grants.allow(auth::Role::Use, Target::Anything) {
-        false => None,
-        true => Some(forward.kinds(Acting::ANY_USER, time).await.map_err(Problem::given_up)?),
-    };
-    let shown = match for_users.as_ref().map(crate::forward::Reply::response) {
-        None => b"[]",
-        Some(Reply::Kinds { json }) => json,
-        Some(_) => return Err(bad_response()),
-    };
-    let mut visible = BTreeMap::new();
-    for (json, role) in [(shown, auth::Role::Use), (json, auth::Role::Read)] {
-        for description in serde_json::from_slice::<Vec<&RawValue>>(json).map_err(|_| bad_response())? {
-            let named: KindName = serde_json::from_str(description.get()).map_err(|_| bad_response())?;
-            if grants.allow(role, Target::Kind(&named.kind)) {
-                visible.insert(named.kind, description);
-            }
-        }
-    }
-    serde_json::to_vec(&visible.values().collect::<Vec<_>>()).map(Cow::from).map_err(|_| bad_response())
+    let visible: Vec<Bytes> = visible(forward, json, principal, time, |_| true).await?.into_values().collect();
+    Ok([b"[", &*visible.join(&b','), b"]"].concat().into())
 }
 
-/// Selects the description of one kind from the nodes' array.
-fn kind_of(json: &[u8], kind: &str) -> Result<Response<Body>, Problem> {
-    let bad_response = |_| Problem::new(Code::Unavailable, BAD_NODE_RESPONSE);
-    let descriptions: Vec<&RawValue> = serde_json::from_slice(json).map_err(bad_response)?;
-    for description in descriptions {
-        let named: KindName = serde_json::from_str(description.get()).map_err(bad_response)?;
-        if named.kind == kind {
-            return Ok(answer::json_response(Bytes::copy_from_slice(description.get().as_bytes())));
-        }
+/// The same descriptions, by kind, as far as they are wanted.
+async fn visible<N: Nodes>(
+    forward: &Forward<N>,
+    json: &[u8],
+    principal: &Principal,
+    time: Duration,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<BTreeMap<String, Bytes>, Problem> {
+    let grants = &principal.grants;
+    let bad_response = || Problem::new(Code::Unavailable, BAD_NODE_RESPONSE);
+    let mut arrays = Vec::new();
+    if grants.allow(auth::Role::Use, Target::Anything) && !grants.allow(auth::Role::Read, Target::Everything) {
+        let reply = forward.kinds(Acting::ANY_USER, time).await.map_err(Problem::given_up)?;
+        let Reply::Kinds { json } = reply.response() else { return Err(bad_response()) };
+        arrays.push((forward.descriptions.parse(json).ok_or_else(bad_response)?, auth::Role::Use));
     }
-    Err(Problem::new(Code::UnknownKind, "there is no such kind"))
+    arrays.push((forward.descriptions.parse(json).ok_or_else(bad_response)?, auth::Role::Read));
+
+    let mut visible = BTreeMap::new();
+    for (array, role) in arrays {
+        let allowed =
+            array.by_kind.iter().filter(|(kind, _)| is_wanted(kind) && grants.allow(role, Target::Kind(kind)));
+        visible.extend(allowed.map(|(kind, description)| (kind.clone(), description.json.clone())));
+    }
+    Ok(visible)
 }

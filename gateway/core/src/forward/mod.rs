@@ -8,6 +8,7 @@ pub(crate) mod catalog;
 pub(crate) mod chain;
 pub(crate) mod changes;
 mod command;
+pub(crate) mod descriptions;
 pub(crate) mod feed;
 pub(crate) mod idempotency_key;
 pub(crate) mod listing;
@@ -57,6 +58,7 @@ pub(crate) struct Forward<N> {
     /// Limits concurrent requests with replicas in their bodies.
     replications: Semaphore,
     catalogs: catalog::Cache,
+    pub(crate) descriptions: descriptions::Cache,
     deployed: watch::Sender<()>,
     pub(crate) metrics: Arc<Metrics>,
     /// Limits the requests in flight per node, and adapts to the latency reported to it.
@@ -108,8 +110,9 @@ impl<N: Nodes> Forward<N> {
     ) -> Self {
         let catalogs = catalog::Cache::default();
         let replications = Semaphore::new(replicas::REQUESTS_MAX);
+        let descriptions = descriptions::Cache::default();
         let deployed = watch::Sender::new(());
-        Self { nodes, seams, attempt_timeout, replications, catalogs, deployed, metrics, admission }
+        Self { nodes, seams, attempt_timeout, replications, catalogs, descriptions, deployed, metrics, admission }
     }
 
     pub(crate) fn nodes(&self) -> &N {

@@ -10,17 +10,17 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::call::Command;
-use super::catalog::Description;
 use super::exchange::Exchange;
 use super::schema::repair::{self, Repaired};
 use super::tools;
 use crate::forward::Acting;
+use crate::forward::descriptions::Descriptions;
 use crate::operations::problem::{Problem, ProblemCode};
 
 /// Time for which a deployment can go unnoticed. Meanwhile, a value in quotes may be refused instead of repaired.
 const AGE_MAX: Duration = Duration::from_secs(5);
 
-type Kinds = Arc<BTreeMap<String, Description>>;
+type Kinds = Arc<Descriptions>;
 
 /// The kinds as a call last fetched them, and the time of its request.
 #[derive(Debug, Default)]
@@ -38,7 +38,7 @@ impl Exchange {
         let (spawner, body) = (self.operations().seams.spawner, call.body.clone());
         let json = String::from_utf8_lossy(&body);
         let by = |kinds: &Kinds| {
-            let schema: &Value = kinds.get(call.kind)?.commands.get(call.name)?;
+            let schema: &Value = kinds.by_kind.get(call.kind)?.value()["commands"].get(call.name)?;
             Some(spawner.in_place(json.len(), || repair::body(schema, &json)))
         };
         let cached = self.cached_kinds().filter(|_| !repair::has_marker(&json) && !json.contains("null"));
@@ -59,7 +59,10 @@ impl Exchange {
             return Ok(tools::with_dots(name));
         }
         let find = |kinds: Kinds| {
-            let mut commands = kinds.iter().flat_map(|(kind, all)| all.commands.keys().map(move |one| (kind, one)));
+            let mut commands = kinds.by_kind.iter().flat_map(|(kind, description)| {
+                let schemas = description.value()["commands"].as_object().into_iter().flatten();
+                schemas.map(move |(command, _)| (kind, command))
+            });
             let (kind, command) = commands.find(|(kind, command)| tools::name(kind, command) == name)?;
             Some(format!("{kind}_{command}"))
         };
@@ -76,7 +79,7 @@ impl Exchange {
 
     async fn fetch_kinds(&self) -> Result<Kinds, Problem> {
         let requested = self.operations().seams.clock.now();
-        let kinds = Arc::new(self.descriptions(Acting::Trusted).await?);
+        let kinds = self.descriptions(Acting::Trusted).await?;
         *self.mcp.kinds.0.lock() = Some((requested, kinds.clone()));
         Ok(kinds)
     }

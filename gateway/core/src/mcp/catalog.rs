@@ -1,6 +1,7 @@
 //! Finds out which kinds, commands and indexes a caller may use. Kinds are fetched for every list, so tools follow a deployment.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use berth_shared::auth::{Role, Target};
 use berth_shared::problem::Code;
@@ -10,13 +11,12 @@ use berth_shared::seam::BootInstant;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rmcp::model::Tool;
-use serde::Deserialize;
-use serde_json::{Map, Value};
 
 use super::exchange::Exchange;
 use super::tools::{self, Kind};
 use crate::forward::Acting;
 use crate::forward::catalog::{Asked, Subject};
+use crate::forward::descriptions::{Description, Descriptions};
 use crate::operations::problem::Problem;
 use crate::operations::{BAD_NODE_RESPONSE, DEADLINE_DEFAULT};
 
@@ -26,14 +26,6 @@ const TOOLS_USUAL: usize = 100;
 const FETCHES_MAX: usize = 8;
 /// Limit on the different warnings of a gateway.
 const WARNINGS_MAX: usize = 64;
-
-/// The part of a kind's description that tools need.
-#[derive(Debug, Deserialize)]
-pub(super) struct Description {
-    kind: String,
-    pub(super) commands: Map<String, Value>,
-    state: Value,
-}
 
 /// The warnings that were logged. Every list would repeat them.
 #[derive(Debug, Default)]
@@ -74,38 +66,38 @@ impl Exchange {
     async fn kinds(&self) -> Result<Vec<Kind>, Problem> {
         let grants = &self.principal.grants;
         let all = self.descriptions(Acting::Trusted).await?;
-        for kind in self.mcp.config.named_kinds().filter(|kind| !all.contains_key(*kind)) {
+        for kind in self.mcp.config.named_kinds().filter(|kind| !all.by_kind.contains_key(*kind)) {
             self.mcp.warnings.log(format!("the table mcp names the kind {kind}, which the nodes do not have"));
         }
-        let mut of_users =
-            match grants.allow(Role::Use, Target::Anything) && !grants.allow(Role::Write, Target::Everything) {
-                true => self.descriptions(Acting::ANY_USER).await?,
-                false => BTreeMap::new(),
-            };
-        let kind = |(name, whole): (String, Description)| {
-            let may = |role| grants.allow(role, Target::Kind(&name));
-            let used = of_users.remove(&name).filter(|_| may(Role::Use));
+        let of_users = match grants.allow(Role::Use, Target::Anything) && !grants.allow(Role::Write, Target::Everything)
+        {
+            true => Some(self.descriptions(Acting::ANY_USER).await?),
+            false => None,
+        };
+        let kind = |(name, whole): (&String, &Description)| {
+            let may = |role| grants.allow(role, Target::Kind(name));
+            let used = of_users.as_ref().and_then(|shown| shown.by_kind.get(name)).filter(|_| may(Role::Use));
             if !may(Role::Read) && used.is_none() {
                 return None;
             }
-            let summary = whole.state["description"].as_str().map(str::to_owned);
-            let used = used.filter(|_| grants.may_use(Role::Write, Target::Kind(&name)));
-            let commands = if may(Role::Write) { whole.commands } else { used.map_or_default(|used| used.commands) };
-            Some(Kind { name, summary, commands, indexes: None })
+            let summary = whole.value()["state"]["description"].as_str().map(str::to_owned);
+            let used = used.filter(|_| grants.may_use(Role::Write, Target::Kind(name)));
+            let runnable = if may(Role::Write) { Some(whole) } else { used };
+            let commands = runnable.and_then(|it| it.value()["commands"].as_object()).cloned().unwrap_or_default();
+            Some(Kind { name: name.clone(), summary, commands, indexes: None })
         };
-        Ok(all.into_iter().filter(|(name, _)| self.served().has(name)).filter_map(kind).collect())
+        Ok(all.by_kind.iter().filter(|(name, _)| self.served().has(name)).filter_map(kind).collect())
     }
 
-    pub(super) async fn descriptions(&self, acting: Acting<'_>) -> Result<BTreeMap<String, Description>, Problem> {
+    pub(super) async fn descriptions(&self, acting: Acting<'_>) -> Result<Arc<Descriptions>, Problem> {
         let reply = self.operations().forward.kinds(acting, DEADLINE_DEFAULT).await;
         let reply = reply.map_err(Problem::given_up)?;
         let descriptions = match reply.response() {
-            Response::Kinds { json } => serde_json::from_slice::<Vec<Description>>(json).ok(),
+            Response::Kinds { json } => self.operations().forward.descriptions.parse(json),
             Response::Refused(refusal) => return Err(Problem::refused(&refusal)),
             _ => None,
         };
-        let descriptions = descriptions.ok_or_else(|| Problem::new(Code::Unavailable, BAD_NODE_RESPONSE))?;
-        Ok(descriptions.into_iter().map(|description| (description.kind.clone(), description)).collect())
+        descriptions.ok_or_else(|| Problem::new(Code::Unavailable, BAD_NODE_RESPONSE))
     }
 
     /// `None` if the nodes do not tell. The tools work without the list.

@@ -10,19 +10,12 @@ use berth_shared::protocol::message::Response;
 use berth_shared::round_trip::TimeLimit;
 
 use super::problem::{Problem, ProblemCode};
+use crate::forward::descriptions::Descriptions;
 use crate::forward::{Acting, Forward};
 use crate::nodes::Nodes;
 
 /// Time limit for fetching the names. The refusal is valid without them.
 const NAMES_TIME_MAX: TimeLimit = TimeLimit::from_secs(1).plus_trips(2);
-
-/// The only fields of a kind's description that the gateway reads.
-#[derive(serde::Deserialize)]
-pub(crate) struct KindName {
-    pub(crate) kind: String,
-    #[serde(default)]
-    removed: bool,
-}
 
 /// Names the kinds that exist.
 #[derive(Debug)]
@@ -65,17 +58,17 @@ impl<N: Nodes> KnownKinds<N> {
 
 /// Asks a node for the names of the kinds that `acting` can see.
 pub(super) async fn names<N: Nodes>(forward: &Forward<N>, acting: Acting<'_>, time: Duration) -> Option<Vec<String>> {
-    Some(all(forward, acting, time).await?.into_iter().map(|named| named.kind).collect())
+    Some(all(forward, acting, time).await?.by_kind.keys().cloned().collect())
 }
 
 /// Asks a node for the names of the deployed kinds that are removed.
 pub(super) async fn removed_names<N: Nodes>(forward: &Forward<N>, time: Duration) -> Option<Vec<String>> {
     let all = all(forward, Acting::Trusted, time).await?;
-    Some(all.into_iter().filter(|named| named.removed).map(|named| named.kind).collect())
+    Some(all.by_kind.iter().filter(|(_, description)| description.is_removed).map(|(kind, _)| kind.clone()).collect())
 }
 
-async fn all<N: Nodes>(forward: &Forward<N>, acting: Acting<'_>, time: Duration) -> Option<Vec<KindName>> {
+async fn all<N: Nodes>(forward: &Forward<N>, acting: Acting<'_>, time: Duration) -> Option<Arc<Descriptions>> {
     let reply = forward.kinds(acting, time).await.ok()?;
     let Response::Kinds { json } = reply.response() else { return None };
-    serde_json::from_slice(json).ok()
+    forward.descriptions.parse(json)
 }
