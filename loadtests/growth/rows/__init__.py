@@ -1,0 +1,1 @@
+"""The rows of the benchmark, in one module per group."""
