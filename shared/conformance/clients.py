@@ -15,12 +15,12 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 # What each client lacks. A scenario that needs it is left out.
 LACKS: dict[str, set[str]] = {
-    "rust": {"token-function", "watch", "reroute", "slow-answers", "close", "two-classes", "service"},
-    "typescript": {"sequence", "group", "slow-answers", "service"},
+    "rust": {"token-function", "watch", "reroute", "slow-answers", "close", "two-classes", "service", "socket"},
+    "typescript": {"sequence", "group", "slow-answers", "service", "socket"},
     "typescript-socket": {"sequence", "group", "slow-answers", "service", "connections"},
-    "python": {"cancel"},
-    "python-async": set(),
-    "go": set(),
+    "python": {"cancel", "socket"},
+    "python-async": {"socket"},
+    "go": {"socket"},
 }
 # The clients that run unless others are named.
 USUAL = [client for client in LACKS if client != "typescript-socket"]

@@ -85,6 +85,7 @@ pub(crate) const CLIENT: Files = client!(
     "lifecycle",
     "link",
     "pages",
+    "patch",
     "presence",
     "socket",
     "status",

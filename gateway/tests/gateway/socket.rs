@@ -42,7 +42,10 @@ impl World {
 
     async fn socket(&self) -> Socket {
         let (socket, greeting) = Socket::open(&self.seams, PUBLIC, None).await;
-        assert_eq!(greeting, json!({ "user": "", "features": ["family", "frames", "patches", "parts"] }));
+        assert_eq!(
+            greeting,
+            json!({ "user": "", "features": ["family", "frames", "patches", "parts", "state-patches"] })
+        );
         socket
     }
 

@@ -193,7 +193,7 @@ export class Socket {
   /**
    * Begins a watch or a join.
    * @param {object} members
-   * @param {(message: any) => void} receive An update has a whole result, and `isFramed` says whether it came in a frame.
+   * @param {(message: any) => void} receive An update has a whole state or result, and `isFramed` says whether it came in a frame.
    * @returns {Subscription}
    */
   subscribe(members, receive) {
@@ -352,7 +352,7 @@ export class Socket {
     // Libraries hand out the next token only shortly before the last one expires.
     this.renewAt = performance.now() + Math.max((expiresIn ?? Infinity) - 60, (expiresIn ?? 0) / 2) * 1000;
     if (this.isOpen || this.#isRetired) return;
-    const wanted = [...(outbox.ordersFamilies ? ["family"] : []), "frames", "patches", "parts"];
+    const wanted = [...(outbox.ordersFamilies ? ["family"] : []), "frames", "patches", "parts", "state-patches"];
     this.#features = wanted.filter((feature) => features.includes(feature));
     if (this.#features.length > 0) this.#send(JSON.stringify({ use: this.#features }));
     this.isOpen = true;

@@ -101,6 +101,7 @@ const CLIENT: &[(&str, &str)] = embed!(
         "optimistic.js",
         "outbox.js",
         "pages.js",
+        "patch.js",
         "presence.js",
         "query.js",
         "reach.js",

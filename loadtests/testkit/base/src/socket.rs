@@ -111,6 +111,24 @@ impl Socket {
     }
 }
 
+/// Applies the `patch` of an update to the previous state. Panics if it does not fit.
+pub fn apply_patch(state: &mut Value, patch: &Value) {
+    for operation in patch.as_array().unwrap() {
+        let path = operation["path"].as_str().unwrap();
+        let (parent, name) = path.rsplit_once('/').unwrap();
+        let name = name.replace("~1", "/").replace("~0", "~");
+        let value = operation["value"].clone();
+        match (operation["op"].as_str().unwrap(), state.pointer_mut(parent).unwrap()) {
+            ("add", Value::Array(elements)) => elements.insert(name.parse().unwrap(), value),
+            ("add", Value::Object(members)) => assert!(members.insert(name, value).is_none(), "{operation}"),
+            ("remove", Value::Array(elements)) => drop(elements.remove(name.parse().unwrap())),
+            ("remove", Value::Object(members)) => assert!(members.remove(&name).is_some(), "{operation}"),
+            ("replace", _) => *state.pointer_mut(path).unwrap() = value,
+            _ => panic!("{operation} does not fit"),
+        }
+    }
+}
+
 impl std::fmt::Debug for Socket {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Socket").finish_non_exhaustive()

@@ -21,7 +21,7 @@ use crate::api::answer::{self, put_number};
 use crate::api::watch;
 use crate::nodes::Nodes;
 use crate::operations::problem::Problem;
-use crate::operations::query::{Content, Frame, Framed, Framer, LiveQueries, Report};
+use crate::operations::query::{Change, Content, Frame, Framed, Framer, LiveQueries, Report};
 
 /// Once a frame has this size, its other watches leave. Many watches may have the same large state.
 const FRAME_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -118,14 +118,14 @@ impl<N: Nodes> Frames<N> {
     fn send(&mut self, root: EntityKey, frame: &Frame, patches: &mut Patches, wire: &mut Wire) -> Vec<Id> {
         let Some(family) = self.families.get_mut(&root) else { return Vec::new() };
         let (mut out, mut count, mut leaving) = (BytesMut::from("{\"frame\":["), 0, Vec::new());
-        for (number, kept) in &frame.contents {
+        for (number, change) in &frame.contents {
             let Some(&id) = family.watches.get(number) else { continue };
             if out.len() >= FRAME_BYTES_MAX {
                 leaving.push(id);
                 continue;
             }
             out.put_slice(if count == 0 { b"" } else { b"," });
-            out.put_slice(&update(id, &kept.content, patches));
+            out.put_slice(&update(id, change, patches));
             count += 1;
         }
         for (place, (id, _)) in family.settling.extract_if(.., |(_, ticket)| *ticket <= frame.ticket).enumerate() {
@@ -150,10 +150,11 @@ fn read<N: Nodes>(root: EntityKey, framer: &Arc<Framer<N>>) -> BoxFuture<'static
 }
 
 /// `{"id","update"}`. A content is no problem, and so needs no trace id.
-fn update(id: Id, content: &Content, patches: &mut Patches) -> Bytes {
-    let result = match content {
+fn update(id: Id, change: &Change, patches: &mut Patches) -> Bytes {
+    let result = match change.content() {
         Content::Entity(key, snapshot) => {
-            return message::with_member(id, "update", &watch::message(key.kind(), key.id(), snapshot.clone(), 0));
+            let patch = patches.covers_states.then(|| change.patch()).flatten();
+            return message::with_member(id, "update", &watch::message(key, snapshot.clone(), patch, 0));
         }
         Content::Page(kind, page) => answer::found(kind, page),
         Content::Totals(totals) => answer::totals(totals),

@@ -48,6 +48,7 @@ pub(super) struct Features {
     pub(super) frames: bool,
     pub(super) patches: bool,
     pub(super) parts: bool,
+    pub(super) state_patches: bool,
 }
 
 #[derive(Debug)]
@@ -213,7 +214,7 @@ impl<'a> Members<'a> {
 }
 
 impl Features {
-    const OFFERED: &str = r#"["family","frames","patches","parts"]"#;
+    const OFFERED: &str = r#"["family","frames","patches","parts","state-patches"]"#;
 
     fn named(names: &[String]) -> Result<Self, Problem> {
         let mut features = Self::default();
@@ -223,6 +224,7 @@ impl Features {
                 "frames" => &mut features.frames,
                 "patches" => &mut features.patches,
                 "parts" => &mut features.parts,
+                "state-patches" => &mut features.state_patches,
                 _ => return Err(Problem::invalid(format!("use may name only the features {}", Self::OFFERED))),
             } = true;
         }

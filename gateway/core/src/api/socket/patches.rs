@@ -23,6 +23,8 @@ type Lists = [Vec<Bytes>; 3];
 #[derive(Debug, Default)]
 pub(super) struct Patches {
     is_used: bool,
+    /// True if the client has asked for `state-patches`. Those are shared among sockets, and so are not made here.
+    pub(super) covers_states: bool,
     /// The result that each watch was last sent.
     previous: BTreeMap<Id, Previous>,
     /// The sum of their sizes.

@@ -327,12 +327,13 @@ impl<'a, N: Nodes> Session<'a, N> {
         Ok(())
     }
 
-    fn choose(&mut self, Features { family, frames, patches, parts }: Features) -> Result<(), Problem> {
+    fn choose(&mut self, Features { family, frames, patches, parts, state_patches }: Features) -> Result<(), Problem> {
         if std::mem::replace(&mut self.has_chosen, true) {
             return Err(Problem::invalid("a socket takes use only once"));
         }
         (self.requests.orders_families, self.frames.is_used, self.wire.sends_parts) = (family, frames, parts);
         self.subscriptions.patches = Patches::new(patches);
+        self.subscriptions.patches.covers_states = state_patches;
         Ok(())
     }
 

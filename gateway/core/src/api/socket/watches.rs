@@ -214,7 +214,7 @@ fn states<N: Nodes>(operations: Arc<Operations<N>>, key: EntityKey, principal: P
                     // The stream owns the hold, so that both end together.
                     let _counted = &hold;
                     let has_content = !matches!(snapshot, Snapshot::Stale | Snapshot::Refused(..));
-                    (has_content, watch::message(key.kind(), key.id(), snapshot, trace_id))
+                    (has_content, watch::message(&key, snapshot, None, trace_id))
                 });
                 Some((messages.boxed(), None))
             }

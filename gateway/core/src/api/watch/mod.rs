@@ -147,7 +147,7 @@ impl<N: Nodes> Api<N> {
         }
         let permit = permit.watching(self.operations.limits.hold_watched(principal, &wanted)?);
         let changes = self.operations.watches.watch(wanted, principal)?;
-        let changes = changes.map(move |(key, snapshot)| message(key.kind(), key.id(), snapshot, trace_id));
+        let changes = changes.map(move |(key, snapshot)| message(&key, snapshot, None, trace_id));
         let watch_query = |query| self.watch_query(query, parts, principal, (traceparent, trace_id), Arc::default());
         let queries = request.queries.iter().map(watch_query);
         // Entities and queries take turns, so a busy one cannot starve the others.
@@ -175,15 +175,18 @@ impl<N: Nodes> Api<N> {
     }
 }
 
-/// `{"kind","id","version","history"?,"state"?,"deleted"?}`, `{"kind","id","stale"}`, or a refusal.
-pub(super) fn message(kind: &str, id: &str, snapshot: Snapshot, trace_id: u128) -> Bytes {
+/// `{"kind","id","version","history"?,"state"?,"deleted"?}`, `{"kind","id","stale"}`, or a refusal. A `patch` takes the place of
+/// the state.
+pub(super) fn message(key: &EntityKey, snapshot: Snapshot, patch: Option<Bytes>, trace_id: u128) -> Bytes {
+    let kind = key.kind();
+    let id = key.id();
     let mut out = begin(kind, id);
     match snapshot {
         Snapshot::Absent => put_number(&mut out, ",\"version\":", 0),
         Snapshot::State(tag, state) => {
             put_tag(&mut out, tag);
-            out.put_slice(b",\"state\":");
-            put_json(&mut out, &state);
+            out.put_slice(if patch.is_some() { b",\"patch\":" } else { b",\"state\":" });
+            put_json(&mut out, &patch.unwrap_or(state));
         }
         Snapshot::Deleted(tag) => {
             put_tag(&mut out, tag);

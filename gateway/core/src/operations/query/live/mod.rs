@@ -35,7 +35,7 @@ use futures_util::stream::BoxStream;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-pub(crate) use self::frames::{Content, Frame, Framed, Framer};
+pub(crate) use self::frames::{Change, Content, Frame, Framed, Framer};
 pub(super) use self::kind::Interest;
 pub(super) use self::ranges::End;
 pub(crate) use self::refresh::Refresh;

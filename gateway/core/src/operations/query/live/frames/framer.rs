@@ -14,8 +14,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::super::roster::Seat;
+use super::change::{Change, Kept};
 use super::family::{Following, View};
-use super::reading::{Kept, Outcome, Reading};
+use super::reading::{Outcome, Reading};
 use super::topic::{Name, Topic};
 use super::{Content, Framed};
 use crate::admission::callers::WatchHold;
@@ -46,7 +47,7 @@ pub(crate) struct Frame {
     /// It serves the [refreshes](Framer::refresh) up to this one.
     pub(crate) ticket: u64,
     /// The watches that show something else than before.
-    pub(crate) contents: Vec<(u64, Arc<Kept>)>,
+    pub(crate) contents: Vec<(u64, Change)>,
     /// The watches that must go on without frames. The socket removes them. A query that is stale for now has the cause.
     pub(crate) leaving: Vec<(u64, Option<Problem>)>,
 }
@@ -181,7 +182,7 @@ impl<N: Nodes> Framer<N> {
         let mut frame = Frame { ticket, ..Frame::default() };
         for ((number, watch), outcome) in watches.iter().zip(outcomes) {
             match (watch.content(outcome), outcome) {
-                (Some(kept), _) => frame.contents.extend(watch.show(&kept).then_some((*number, kept))),
+                (Some(kept), _) => frame.contents.extend(watch.show(kept).map(|change| (*number, change))),
                 (None, Outcome::NotReady(cause)) => frame.leaving.push((*number, Some(cause.clone()))),
                 (None, _) => frame.leaving.push((*number, None)),
             }
@@ -242,16 +243,16 @@ impl Watch {
         match &kept.content {
             _ if !is_refused || planted::is(Bug::SharedAnswerIgnoresVerdict) => Some(kept.clone()),
             // A stranger sees the same as for an entity that does not exist.
-            Content::Entity(key, _) => {
-                Some(Arc::new(Kept { content: Content::Entity(key.clone(), Snapshot::Absent), _room: None }))
-            }
+            Content::Entity(key, _) => Some(Kept::new(Content::Entity(key.clone(), Snapshot::Absent), None)),
             Content::Page(..) | Content::Totals(_) => None,
         }
     }
 
-    /// Notes the watch's content, and returns whether the client lacks it.
-    fn show(&self, kept: &Arc<Kept>) -> bool {
-        let before = self.shown.lock().replace(kept.clone());
-        before.is_none_or(|before| !Arc::ptr_eq(&before, kept) && before.content != kept.content)
+    /// Notes the watch's content. `None` if the client has it.
+    fn show(&self, after: Arc<Kept>) -> Option<Change> {
+        let before = self.shown.lock().replace(after.clone());
+        let is_new =
+            before.as_ref().is_none_or(|before| !Arc::ptr_eq(before, &after) && before.content != after.content);
+        is_new.then_some(Change { before, after })
     }
 }

@@ -6,14 +6,17 @@
 //!
 //! Frames carry only contents. A watch that is refused, slow or out of reach leaves them, and an ordinary stream tells why.
 
+mod change;
 mod family;
 mod framer;
+mod patch;
 mod reading;
 mod topic;
 
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::message::Consistency;
 
+pub(crate) use self::change::Change;
 pub(super) use self::family::Families;
 pub(crate) use self::framer::{Frame, Framer};
 

@@ -8,12 +8,12 @@ use berth_shared::protocol::changes::{ANCESTORS, REFERRED, Touched};
 use berth_shared::protocol::views::FamilyNews;
 use berth_shared::seam::BootInstant;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, SetOnce};
+use tokio::sync::SetOnce;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::super::kind::Interest;
 use super::super::roster::Admitted;
-use super::Content;
+use super::change::Kept;
 use crate::operations::problem::Problem;
 
 /// A read that misses more news than this counts as touched.
@@ -49,13 +49,6 @@ pub(super) enum Outcome {
     NotReady(Problem),
     /// The topic must be watched without frames.
     Unfit,
-}
-
-/// A content, and its part of the gateway's room for large states.
-#[derive(Debug)]
-pub(crate) struct Kept {
-    pub(crate) content: Content,
-    pub(super) _room: Option<OwnedSemaphorePermit>,
 }
 
 /// All that a content depends on.

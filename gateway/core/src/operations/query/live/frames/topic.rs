@@ -20,8 +20,9 @@ use super::super::roster::{Members, Roster, Seat};
 use super::super::run::Run;
 use super::super::shared::{INTERVAL_MIN, Key};
 use super::super::viewer::Viewer;
+use super::change::Kept;
 use super::family::{Family, View};
-use super::reading::{Footprint, Found, Kept, Outcome, Reading};
+use super::reading::{Footprint, Found, Outcome, Reading};
 use super::{Content, Framed};
 use crate::forward::Acting;
 use crate::nodes::Nodes;
@@ -217,7 +218,7 @@ impl<N: Nodes> Read<N> {
     /// `None` for a refusal, and if the gateway has no room for the state.
     fn keep(&self, key: &EntityKey, snapshot: Snapshot) -> Option<Arc<Kept>> {
         let (snapshot, room) = self.live.watches.keep(snapshot)?;
-        Some(Arc::new(Kept { content: Content::Entity(key.clone(), snapshot), _room: Some(room) }))
+        Some(Kept::new(Content::Entity(key.clone(), snapshot), Some(room)))
     }
 
     async fn query<R: Shareable>(
@@ -255,9 +256,7 @@ impl<N: Nodes> Read<N> {
             _ => run.for_one(&self.principal).await.map(|answer| (answer, None)),
         };
         match result {
-            Ok((answer, admitted)) => {
-                Outcome::Read(Arc::new(Kept { content: content(answer.content), _room: None }), admitted)
-            }
+            Ok((answer, admitted)) => Outcome::Read(Kept::new(content(answer.content), None), admitted),
             Err(problem) => match problem.code() {
                 ProblemCode::Shared(Code::Unavailable | Code::Overloaded) => Outcome::Retry,
                 ProblemCode::Shared(Code::Building) => Outcome::NotReady(problem),
