@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from datetime import UTC, datetime
+from itertools import islice
 from pathlib import Path
 from typing import Any
 from urllib.error import HTTPError
@@ -565,15 +566,22 @@ def test_one_clock_that_is_far_ahead_forgets_nothing(programs, shim_library, tmp
         until("all clocks agree that it is old", lambda: cluster.status_of("gone") == 404)
 
 
-def test_a_resumed_watch_learns_that_the_entity_is_gone(cluster):
+def test_open_and_resumed_watches_learn_that_the_entity_is_gone(cluster):
     watched = {"kind": "session", "id": "watched", "version": cluster.open("watched", "ann")}
     cluster.delete("session", "watched")
-    cluster.forget("watched")
-
     body, headers = json.dumps({"entities": [watched]}).encode(), {"content-type": "application/json", "accept": "text/event-stream"}
-    with urlopen(Request(f"{cluster.url}/v1/watch", body, headers), timeout=60) as stream:
-        first = next(line for line in stream if line.startswith(b"data:"))
-    assert json.loads(first.removeprefix(b"data:")) == watched | {"version": 0}
+    request = Request(f"{cluster.url}/v1/watch", body, headers)
+
+    def next_message(stream):
+        # Comments keep the stream alive, so their number is the time limit.
+        return next(json.loads(line.removeprefix(b"data:")) for line in islice(stream, 24) if line.startswith(b"data:"))
+
+    with urlopen(request, timeout=60) as stream:
+        assert next_message(stream)["deleted"]
+        cluster.forget("watched")
+        assert next_message(stream) == watched | {"version": 0}
+    with urlopen(request, timeout=60) as stream:
+        assert next_message(stream) == watched | {"version": 0}
 
 
 def test_a_reset_rebuilds_a_mirror_that_has_missed_a_deletion(cluster, programs, tmp_path):

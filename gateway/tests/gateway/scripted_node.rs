@@ -348,7 +348,9 @@ impl Handler for Script {
             Does::Abandon => drop(incoming),
             Does::Say(saying) => self.say(&saying, incoming),
             Does::Keep(entities) => match peer::decode(&incoming.payload).unwrap() {
-                Request::Read { .. } | Request::Events { .. } => drop(self.spawner.spawn(entities.serve(incoming))),
+                Request::Read { .. } | Request::Events { .. } | Request::Family { .. } | Request::Watched { .. } => {
+                    drop(self.spawner.spawn(entities.serve(incoming)));
+                }
                 _ => answer(incoming),
             },
             Does::Hang => self.hanging.lock().push(incoming),

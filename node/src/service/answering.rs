@@ -86,7 +86,7 @@ impl Answering {
             Error::NotFound | Error::Removed { .. } => Code::NotFound,
             Error::Deleted => Code::Deleted,
             Error::PastHidden => Code::Forbidden,
-            Error::Unreadable | Error::NoView | Error::ExpiryFailed => Code::Internal,
+            Error::Unreadable | Error::NoView | Error::ExpiryFailed | Error::ViewOutdated => Code::Internal,
             Error::Store(error) => return refuse_store(error, reply),
         };
         // A client that has seen an entity's absence must not find its former content in a later read. `seen` may cover more

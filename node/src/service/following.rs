@@ -148,7 +148,9 @@ impl Service {
         let Some((root, hosted)) = self.locate(entity) else { return self.refuse_unlocated(entity, reply) };
         let (answering, given_up) = (Answering::new(&hosted, &root, &self.owners), reply.given_up());
         self.spawn_until(deadline, async move {
-            match given_up.run_until_cancelled(answering.reader.poll_family(&root, after, wait)).await {
+            // Boxed, because each wrapper around it would otherwise double its size.
+            let poll = Box::pin(answering.reader.poll_family(&root, after, wait));
+            match given_up.run_until_cancelled(poll).await {
                 Some(Ok(news)) => answering.send(reply, &Response::Family(news)),
                 Some(Err(error)) => answering.current(reply, Err(error)),
                 None => {}
@@ -156,7 +158,7 @@ impl Service {
         });
     }
 
-    /// A long poll for the follower of a child, which must also learn of changes to the members of its ancestors.
+    /// A long poll for a watched child and the members of its ancestors. Only the gateways of 0.7.0 send it.
     pub(super) fn await_change(
         &self,
         entity: Address<'_>,

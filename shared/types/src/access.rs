@@ -127,11 +127,6 @@ impl Joint {
                 .iter()
                 .all(|(name, texts)| user.has_claim_in(name, |text| texts.iter().any(|it| it == text)))
     }
-
-    fn texts(&self) -> impl Iterator<Item = &String> {
-        let claims = self.claims.iter().chain(&self.claims_in).flat_map(|(name, values)| values.iter().chain([name]));
-        self.name.iter().chain(self.principals.iter().flatten()).chain(claims)
-    }
 }
 
 impl Readers {
@@ -157,12 +152,5 @@ impl Readers {
             || (!user.is_anonymous() && is_listed())
             || self.claims.iter().any(|(name, value)| user.has_claim(name, value))
             || self.joint.iter().any(|joint| joint.includes(user))
-    }
-
-    /// The memory that the lists take, roughly.
-    pub fn bytes(&self) -> usize {
-        let claims = self.claims.iter().map(|(name, value)| name.len() + value.len());
-        let texts = self.principals.iter().chain(self.joint.iter().flat_map(Joint::texts));
-        texts.map(String::len).chain(claims).map(|bytes| bytes + size_of::<String>()).sum()
     }
 }

@@ -171,26 +171,6 @@ impl<N: Nodes> Forward<N> {
         self.attempt(Operation::Read, Acting::Trusted, Target::Owner(root), time, encode, fits).await
     }
 
-    /// Waits up to `wait` until a child has another version or ancestry than [`Self::follow`] has found.
-    /// `time` includes the wait. Returns [`Response::Changed`] or [`Response::Refused`].
-    pub(crate) async fn await_change(
-        &self,
-        key: &EntityKey,
-        (version, ancestry): (Version, u64),
-        wait: Duration,
-        time: Duration,
-    ) -> Result<Reply, Code> {
-        let (kind, id, wait_until) = (key.kind(), key.id(), self.now() + wait);
-        let encode = |shard, _| {
-            let wait_millis = wait_until.since(self.now()).as_millis() as u32;
-            peer::encode(&Request::AwaitChange { shard, kind, id, version, ancestry, wait_millis }).ok()
-        };
-        let fits = |response: &Response<'_>| matches!(response, Response::Changed(_));
-        let time =
-            Time { deadline: self.now() + time, wait_until: (!wait.is_zero()).then_some(wait_until), load: None };
-        self.attempt(Operation::Read, Acting::Trusted, Target::Owner(key), time, encode, fits).await
-    }
-
     /// Asks any node for the kinds. Returns [`Response::Kinds`] or [`Response::Refused`].
     pub(crate) async fn kinds(&self, acting: Acting<'_>, time: Duration) -> Result<Reply, Code> {
         let encode = |_, _| peer::encode(&Request::Kinds).ok();

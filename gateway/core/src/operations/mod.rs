@@ -9,7 +9,7 @@
 //! | a state or a history | `Reads` | `read`; `live` follows a history |
 //! | `until` | `StateWaits` | `wait` |
 //! | a listing, a query or totals | `Listings`, `Queries` | `listing`, `query` |
-//! | a stream | `Watches`, `LiveQueries`, `Presences`, `ChangeFeed` | `watch`, `query/live`, `presence`, `feed` |
+//! | a stream | `Watches`, `LiveQueries`, `Presences`, `ChangeFeed` | `query/live`, `presence`, `feed` |
 //! | replicas for another region | `Replication` | `replication` |
 
 mod admitting;
@@ -43,7 +43,6 @@ pub(crate) mod succession;
 mod tags;
 pub(crate) mod targets;
 pub(crate) mod wait;
-pub(crate) mod watch;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -65,13 +64,12 @@ use self::limits::CallerLimits;
 use self::listing::Listings;
 use self::presence::Presences;
 use self::problem::Problem;
-use self::query::{LiveQueries, Queries};
+use self::query::{LiveQueries, Queries, Watches};
 use self::read::Reads;
 use self::replication::Replication;
 use self::session::Session;
 use self::streams::Streams;
 use self::wait::StateWaits;
-use self::watch::Watches;
 use crate::admission::rate::{Quota, Rates};
 use crate::config::Config;
 use crate::forward::{Forward, Reply};
@@ -138,8 +136,9 @@ impl<N: Nodes> Operations<N> {
         // Several operations build on these.
         let entrance = Arc::new(Entrance::new(&forward));
         let limits = Arc::new(CallerLimits::new(config.caller_limits, streams, &metrics, &seams));
-        let watches = Arc::new(Watches::new(&forward, &awaits_kinds, config.watched_entities_max, polls_max));
         let queries = Arc::new(Queries::new(&forward, &entrance, &awaits_kinds));
+        let live_queries = Arc::new(LiveQueries::new(&queries, &limits, config, tracing));
+        let watches = Arc::new(Watches::new(&live_queries));
 
         Self {
             commands: Commands::new(&forward, &entrance, &limits, tracing),
@@ -149,7 +148,6 @@ impl<N: Nodes> Operations<N> {
             replication: Replication::new(&forward, &entrance),
             known_kinds: KnownKinds::new(&forward, awaits_kinds),
             feed: ChangeFeed::new(&forward, &entrance, &limits, &guard),
-            live_queries: Arc::new(LiveQueries::new(&queries, &limits, &watches, tracing)),
             presences: Presences::new(&forward, &watches, polls_max),
             rates: config.rate_limit.rates(),
             body_timeout: config.body_timeout.0,
@@ -157,6 +155,7 @@ impl<N: Nodes> Operations<N> {
             limits,
             queries,
             watches,
+            live_queries,
             forward,
             guard,
             seams,

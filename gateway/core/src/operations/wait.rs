@@ -22,10 +22,10 @@ use super::execute::Executed;
 use super::limits::CallerLimits;
 use super::problem::{Problem, ProblemCode};
 use super::query::Until;
+use super::query::{Snapshot, Update, Watches};
 use super::read::Reads;
 use super::session::Session;
 use super::streams::StreamPermit;
-use super::watch::{Snapshot, Watches};
 use super::{State, StateRequest};
 use crate::forward::catalog::{Asked, Catalog, Subject};
 use crate::forward::{Acting, Forward};
@@ -201,8 +201,8 @@ impl<N: Nodes> StateWaits<N> {
             .then(|| self.tracing.request("wait until", Role::Internal, None, &*self.forward.seams.random));
 
         let following = async {
-            let mut changes = self.watches.watch_fields(vec![wait.key.clone()], wait.principal, &wait.restricted)?;
-            while let Some((_, snapshot)) = changes.next().await {
+            let mut changes = self.watches.watch(vec![wait.key.clone()], wait.principal, &wait.restricted)?;
+            while let Some(Update { snapshot, .. }) = changes.next().await {
                 match snapshot {
                     Snapshot::State(tag, state) => {
                         (seen.tag, seen.is_met, seen.state) = (tag, wait.until.is_met(&state), Some(state));
@@ -246,7 +246,7 @@ impl<N: Nodes> StateWaits<N> {
         matches!(reply.response(), Response::Refused(refusal) if matches!(refusal.code, Code::Deleted | Code::NotFound))
     }
 
-    /// A session token that includes everything acknowledged so far on the entity's shard. Followers do not tell their position, so
+    /// A session token that includes everything acknowledged so far on the entity's shard. Watches do not tell their position, so
     /// this takes a read. If that fails, the token stays as it is.
     async fn session_now(&self, wait: &Wait<'_>, token: Option<HeaderValue>) -> Option<HeaderValue> {
         let time = (wait.deadline.since(self.forward.now()) / 2).min(self.forward.time(MARGIN));

@@ -554,6 +554,7 @@ fn concerns_entity(error: &Error) -> bool {
         | Error::Unconfirmed
         | Error::Behind
         | Error::PastHidden
+        | Error::ViewOutdated
         | Error::Expiring
         | Error::Migrating(_)
         | Error::MigrationFailed(_)

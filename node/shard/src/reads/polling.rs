@@ -64,7 +64,7 @@ impl Polled {
 }
 
 impl Poll {
-    /// True for the poll by which a watch learns that a state has changed. Gateways of all releases ask for one byte then, and
+    /// True for the poll by which a gateway of 0.7.0 learns that a watched state has changed. It asks for one byte then, and
     /// clients cannot choose that limit.
     pub(super) fn is_probe(&self) -> bool {
         self.bytes_max == 1

@@ -17,6 +17,7 @@ use berth_shared::ids::{Term, Version};
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::protocol::message::{Consistency, Moment, ReadPosition};
+use berth_shared::protocol::views::VIEW_LOST;
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::BootInstant;
 
@@ -90,6 +91,9 @@ pub enum Error {
     Expiring,
     #[error("the expiry of the entity or an ancestor cannot be computed; repair the expiresAt or migrate of its kind")]
     ExpiryFailed,
+    /// The entity has been migrated or deleted since the view was taken, perhaps because it had expired by then.
+    #[error("{VIEW_LOST}")]
+    ViewOutdated,
     #[error(transparent)]
     Store(#[from] store::Error),
 }

@@ -9,9 +9,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 
-use berth_shared::ids::LogIndex;
+use berth_shared::ids::{LogIndex, Version};
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::message::ReadPosition;
 use berth_shared::protocol::views::{Bookmark, FamilyNews, ViewId};
@@ -26,9 +25,12 @@ use crate::reads::reader::{EntityState, Error, Reader};
 use crate::state::derived::families::{Entry, Log};
 use crate::state::derived::{HeldView, View};
 use crate::state::history::Past;
+use crate::state::waiting::Awaited;
 
-/// Minimum time between two views of a shard.
+/// Minimum average time between two views of a shard.
 const INTERVAL_MIN: Duration = Duration::from_millis(25);
+/// Views that may follow each other without that interval after a quiet spell, as the steps of a short workflow do.
+const VIEWS_AT_ONCE: u32 = 4;
 /// Time for which a view is held after its last use.
 const IDLE_MAX: Duration = Duration::from_secs(2);
 /// A poll names no older view, because an index may have become complete without a change of the family.
@@ -47,8 +49,8 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) struct Views {
     /// The oldest first. A task sweeps them while there are any.
     held: Mutex<VecDeque<Held>>,
-    /// Is locked while a view is taken.
-    taking: tokio::sync::Mutex<()>,
+    /// The time at which the views so far would have ended, had each taken the interval. It is locked while a view is taken.
+    paced_until: tokio::sync::Mutex<Option<BootInstant>>,
 }
 
 #[derive(Debug)]
@@ -76,21 +78,22 @@ impl Reader {
         wait: Duration,
     ) -> Result<FamilyNews, Error> {
         let Seams { clock, spawner, .. } = &self.shard.seams;
-        let (until, changed, family) = (clock.now() + wait, Arc::new(Notify::new()), root.clone());
-        let _watcher = self.shard.waiting().watch(Box::new(move |key| key.root() == family.root()), changed.clone());
+        let until = clock.now() + wait;
+        let mut waiter = self.shard.waiting().begin(Awaited::Family(root.hash64())).ok_or(Error::NotOwner)?;
         let (log, changed_at) = loop {
-            let warrant = self.lease()?;
+            let warrant = self.lease_before_read()?;
             let (log, changed_at) = self.with_log(root, |log| (log.id(), log.changed_at()));
             self.check_key(warrant, root)?;
             let left = until.since(clock.now());
             match after.filter(|after| after.log == log && after.index >= changed_at && !wait.is_zero()) {
                 None => break (log, changed_at),
                 Some(bookmark) if left.is_zero() => return Ok(FamilyNews { bookmark, ..FamilyNews::default() }),
-                Some(_) => _ = spawner.timeout(left.min(LOOK_INTERVAL), changed.notified()).await,
+                Some(_) => _ = spawner.timeout(left.min(LOOK_INTERVAL), waiter.woken()).await,
             }
         };
-        let warrant = self.lease()?;
-        let position = self.view_with(changed_at).await?;
+        let warrant = self.lease_before_read()?;
+        // Boxed, because most polls wait most of the time, and should be small then.
+        let position = Box::pin(self.view_with(changed_at)).await?;
         let entries = self.with_log(root, |now| now.between(after, position.index).filter(|_| now.id() == log));
         self.check_key(warrant, root)?;
         let news = entries.and_then(|entries| self.news_of(entries));
@@ -121,14 +124,21 @@ impl Reader {
         mut user: Option<EndUser>,
         until: BootInstant,
     ) -> Result<(Present, Option<(EndUser, Grounds)>), Error> {
-        let warrant = self.lease()?;
-        // Keeps the states in memory, so that the next read need not fold them. The view decides.
-        let _ = Box::pin(self.lineage(key)).await;
+        let warrant = self.lease_before_read()?;
+        // Keeps the states in memory, so that the next read need not fold them, and deletes an entity that has expired.
+        let is_gone = match Box::pin(self.lineage(key)).await {
+            Ok(lineage) => lineage.is_deleted(),
+            Err(Error::NotFound) => false,
+            Err(error) => return self.confirm_key(warrant, key).await.and(Err(error)),
+        };
         let (reader, own) = (self.clone(), key.clone());
         let read = move || {
             let (view, registry) = (view.view(), reader.shard.newest_registry());
             let mut states = States::new(&reader, &view, until);
             let present = present(&view, &mut states, &own)?;
+            if is_gone && present.state.is_ok() {
+                return Err(Error::ViewOutdated);
+            }
             let Some(mut user) = user.take() else { return Ok((present, None)) };
             user.take_rules(&registry, own.kind());
             let readers = user.access.readers();
@@ -140,8 +150,18 @@ impl Reader {
             }
             Ok((present, Some((user, grounds))))
         };
-        let found = self.shard.scan(read).await;
+        let mut found = self.shard.scan(read).await;
+        let read = found.as_ref().ok().and_then(|(present, _)| present.state.as_ref().ok());
+        if let Some(version) = read.filter(|read| self.awaits_migration(key, read)).map(|read| read.version) {
+            found = Box::pin(self.migrate_beyond(key, version)).await.and(found);
+        }
         self.confirm_key(warrant, key).await.and(found)
+    }
+
+    /// Has an entity migrated that a view shows in an earlier shape. That view serves only if the migration fails.
+    async fn migrate_beyond(&self, key: &EntityKey, version: Version) -> Result<(), Error> {
+        self.after_migration(key).await?;
+        if self.stored_resident(key).await?.version == version { Ok(()) } else { Err(Error::ViewOutdated) }
     }
 
     fn with_log<T>(&self, root: &EntityKey, read: impl FnOnce(&Log) -> T) -> T {
@@ -175,8 +195,9 @@ impl Reader {
     /// Finds or takes a view that includes the entry `index`, which is applied.
     async fn view_with(&self, index: LogIndex) -> Result<ReadPosition, Error> {
         let (views, seams) = (&self.shard.reads.views, &self.shard.seams);
-        let _turn = views.taking.lock().await;
-        let (incarnation, now, mut pause) = (self.shard.seen().incarnation, seams.clock.now(), Duration::ZERO);
+        let mut paced_until = views.paced_until.lock().await;
+        let incarnation = self.shard.seen().incarnation;
+        let now = seams.clock.now();
         if let Some(Held { view, position, taken_at, used_at }) = views.held.lock().back_mut() {
             let has_all =
                 position.index >= index && view.preparations == self.shard.state.wanted_families.lock().preparations();
@@ -184,11 +205,14 @@ impl Reader {
                 *used_at = now;
                 return Ok(*position);
             }
-            pause = (*taken_at + INTERVAL_MIN).since(now);
         }
+        let due = paced_until.map_or(now, |until| until.max(now));
+        let pause = due.since(now).saturating_sub(INTERVAL_MIN * (VIEWS_AT_ONCE - 1));
         if !pause.is_zero() {
             seams.spawner.sleep(pause).await;
         }
+        *paced_until = Some(due + INTERVAL_MIN);
+
         let migrated = self.migrated_kinds();
         let preparations = self.shard.state.wanted_families.lock().preparations();
         let viewer = self.shard.viewer();

@@ -19,6 +19,8 @@ pub enum Awaited {
     Index(LogIndex),
     /// The entity has another event.
     Entity(EntityKey),
+    /// An entity of the family with this [hash](EntityKey::hash64) has another event. Families sort last.
+    Family(u64),
 }
 
 /// The waiters of one shard. Callers bound their number.
@@ -108,11 +110,14 @@ impl Waiting {
         let reached = state.places.range(..=Awaited::Index(index)).map(|(_, place)| place);
         reached.for_each(|place| place.wake.send_modify(|()| {}));
         let mut unwoken: Vec<&Interest> = state.interests.values().collect();
+        let has_families = matches!(state.places.last_key_value(), Some((Awaited::Family(_), _)));
         for entity in entities {
             unwoken
                 .extract_if(.., |interest| (interest.concerns)(entity))
                 .for_each(|interest| interest.changed.notify_one());
-            if let Some(place) = state.places.get(&Awaited::Entity(entity.clone())) {
+            let family = has_families.then(|| Awaited::Family(entity.hash64()));
+            let awaited = family.into_iter().chain([Awaited::Entity(entity.clone())]);
+            for place in awaited.filter_map(|awaited| state.places.get(&awaited)) {
                 place.wake.send_modify(|()| {});
             }
         }
@@ -218,6 +223,14 @@ mod tests {
         assert_eq!(waiters.each_mut().map(is_woken), [true, true, true, false]);
         waiting.wake_all();
         assert_eq!(waiters.each_mut().map(is_woken), [true; 4]);
+    }
+
+    #[test]
+    fn a_family_hears_of_its_descendants() {
+        let waiting = Arc::new(Waiting::default());
+        let mut waiters = ["a", "b"].map(|id| waiting.begin(Awaited::Family(entity(id).hash64())).unwrap());
+        waiting.applied(1, [EntityKey::new("counter.part", "b/1").unwrap()].iter());
+        assert_eq!(waiters.each_mut().map(is_woken), [false, true]);
     }
 
     #[test]

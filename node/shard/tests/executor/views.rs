@@ -13,7 +13,7 @@ use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::message::{Consistency, ReadPosition};
 use berth_shared::protocol::query::{Definition, Page, Paging, Selection};
-use berth_shared::protocol::views::ViewId;
+use berth_shared::protocol::views::{VIEW_LOST, ViewId};
 use serde_json::json;
 
 use crate::scripted::{Ask, Options, Stage};
@@ -43,6 +43,15 @@ async fn a_held_view_hides_later_changes() {
         let (held, until) = (stage.reader.held_view(view).unwrap(), stage.seams.clock.now() + SECOND);
         assert_eq!(stage.reader.present_in(held, &key(), None, until).await.unwrap().0.version, version);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_view_shows_no_entity_that_is_gone() {
+    let stage = Stage::leading().await;
+    let held = stage.reader.held_view(next_view(&stage).await).unwrap();
+    stage.run(Ask::delete("counter", "a")).await;
+    let read = stage.reader.present_in(held, &key(), None, stage.seams.clock.now() + SECOND).await;
+    assert_eq!(read.unwrap_err().to_string(), VIEW_LOST);
 }
 
 #[tokio::test(start_paused = true)]
@@ -174,6 +183,10 @@ async fn a_view_taken_during_a_migration_answers_no_query() {
 
     let refused = boxes_in(&stage, early).await;
     assert!(matches!(refused, Err(Error::Migrating { shard: 0, migrated: 2 })), "{refused:?}");
+    let key = EntityKey::new("box", "a").unwrap();
+    let until = stage.seams.clock.now() + SECOND;
+    let outdated = stage.reader.present_in(stage.reader.held_view(early).unwrap(), &key, None, until).await;
+    assert_eq!(outdated.unwrap_err().to_string(), VIEW_LOST, "a watch gets no earlier shape either");
     let page = boxes_in(&stage, view_of_boxes(&stage).await).await.unwrap();
     let ids: Vec<_> = page.entities.iter().map(|entity| entity.id.as_str()).collect();
     assert_eq!((ids, page.coverage.unreadable), (vec!["a", "b"], 0));

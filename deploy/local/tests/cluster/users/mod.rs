@@ -9,6 +9,7 @@ mod live_queries;
 mod live_totals;
 mod mcp;
 mod models;
+mod patches;
 mod presence;
 mod releases;
 mod room;

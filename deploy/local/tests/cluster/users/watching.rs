@@ -23,7 +23,7 @@ async fn reads(cluster: &TestCluster) -> u64 {
 
 #[tokio::test(start_paused = true)]
 async fn watches_follow_the_membership() {
-    // The gateway does not keep the large state, so each watch reads it.
+    // The large state takes a part of the gateway's room.
     for topic in ["small".to_owned(), "large".repeat(60_000)] {
         let cluster = cluster([]).start().await;
         let [alice, bob, eve, server] = ["alice", "bob", "eve", "server"].map(|name| Caller(&cluster, name));
@@ -82,5 +82,5 @@ async fn many_members_share_one_poll() {
     alice.run("room/a/say", json!({ "text": "hello" })).await;
     let texts = join_all(watches.iter_mut().map(|watch| watch.read(&cluster, std::time::Duration::from_secs(1)))).await;
     assert!(texts.iter().all(|text| text.matches(r#""version":3"#).count() == 1));
-    assert_eq!(reads(&cluster).await - before, 2, "one read of the new state, and the next poll");
+    assert_eq!(reads(&cluster).await - before, 1, "one read of the new state");
 }

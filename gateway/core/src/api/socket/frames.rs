@@ -100,8 +100,11 @@ impl<N: Nodes> Frames<N> {
     ) -> Poll<Vec<(Id, Option<Problem>)>> {
         let leaving: Vec<_> = if let Poll::Ready(Some((root, mut frame))) = self.reads.poll_next_unpin(context) {
             let watches = self.families.get(&root).map(|family| &family.watches);
-            let leaving =
-                frame.leaving.drain(..).filter_map(|(number, cause)| Some((*watches?.get(&number)?, cause))).collect();
+            let leaving = frame
+                .leaving
+                .drain(..)
+                .filter_map(|(number, why)| Some((*watches?.get(&number)?, why.into_cause())))
+                .collect();
             self.ready.push((root, frame, flights.latest()));
             leaving
         } else {

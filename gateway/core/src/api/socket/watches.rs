@@ -22,8 +22,7 @@ use crate::api::{Api, watch};
 use crate::nodes::Nodes;
 use crate::operations::header::BERTH_SESSION;
 use crate::operations::problem::Problem;
-use crate::operations::query::{Framed, Refresh, Report};
-use crate::operations::watch::Snapshot;
+use crate::operations::query::{Framed, Refresh, Report, Snapshot};
 use crate::operations::{DEADLINE_DEFAULT, Operations};
 
 /// Limits on the watches of one socket, and on their names and headers, which are kept while they run.
@@ -155,7 +154,8 @@ impl Watched {
         }
         let (subject, mut updates) = match (framed, &self.watch) {
             (Framed::Entity(key), _) => {
-                (Subject::Entity(key.clone()), states(operations.clone(), key, principal.clone(), trace_id))
+                let patches = subscriptions.patches.covers_states;
+                (Subject::Entity(key.clone()), states(operations.clone(), key, principal.clone(), patches, trace_id))
             }
             (_, Watch::Entity(_)) => return,
             (_, Watch::Query(path)) => {
@@ -190,7 +190,13 @@ fn size(watch: &Watch, headers: &HeaderMap) -> usize {
 }
 
 /// The states of an entity. While a limit is reached, the entity is stale, and waits for room.
-fn states<N: Nodes>(operations: Arc<Operations<N>>, key: EntityKey, principal: Principal, trace_id: u128) -> Updates {
+fn states<N: Nodes>(
+    operations: Arc<Operations<N>>,
+    key: EntityKey,
+    principal: Principal,
+    patches: bool,
+    trace_id: u128,
+) -> Updates {
     let attempts = stream::unfold(Some((operations, key, principal, false)), move |state| async move {
         let (operations, key, principal, is_stale) = state?;
         if is_stale {
@@ -206,15 +212,16 @@ fn states<N: Nodes>(operations: Arc<Operations<N>>, key: EntityKey, principal: P
         };
 
         let hold = operations.limits.hold_watched(&principal, std::slice::from_ref(&key));
-        let watch = || operations.watches.watch(vec![key.clone()], &principal);
+        let watch = || operations.watches.watch(vec![key.clone()], &principal, &[]);
         match hold.and_then(|hold| Ok((turn?, hold, watch()?))) {
             Ok((mut turn, hold, changes)) => {
-                let messages = changes.map(move |(key, snapshot)| {
+                let messages = changes.map(move |update| {
                     drop(turn.take());
                     // The stream owns the hold, so that both end together.
                     let _counted = &hold;
-                    let has_content = !matches!(snapshot, Snapshot::Stale | Snapshot::Refused(..));
-                    (has_content, watch::message(&key, snapshot, None, trace_id))
+                    let has_content = !matches!(update.snapshot, Snapshot::Stale | Snapshot::Refused(..));
+                    let patch = patches.then(|| update.patch()).flatten();
+                    (has_content, watch::message(&update.key, update.snapshot, patch, trace_id))
                 });
                 Some((messages.boxed(), None))
             }

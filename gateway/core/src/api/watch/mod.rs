@@ -30,9 +30,11 @@ use crate::operations::body::{self, BODY_BYTES_MAX, RequestBody};
 use crate::operations::guard;
 use crate::operations::parse::{check_kind, entity_key};
 use crate::operations::problem::Problem;
-use crate::operations::watch::{ENTITIES_MAX, Snapshot};
+use crate::operations::query::Snapshot;
 
 pub(super) const PATH: &str = "/v1/watch";
+/// Limit on the entities of one watch.
+const ENTITIES_MAX: usize = 256;
 
 /// The entities and queries to watch, of which there must be at least one.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -146,8 +148,8 @@ impl<N: Nodes> Api<N> {
             }
         }
         let permit = permit.watching(self.operations.limits.hold_watched(principal, &wanted)?);
-        let changes = self.operations.watches.watch(wanted, principal)?;
-        let changes = changes.map(move |(key, snapshot)| message(&key, snapshot, None, trace_id));
+        let changes = self.operations.watches.watch(wanted, principal, &[])?;
+        let changes = changes.map(move |update| message(&update.key, update.snapshot, None, trace_id));
         let watch_query = |query| self.watch_query(query, parts, principal, (traceparent, trace_id), Arc::default());
         let queries = request.queries.iter().map(watch_query);
         // Entities and queries take turns, so a busy one cannot starve the others.

@@ -27,7 +27,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::task::{Rooms, Shared, Task};
 use super::problem::Problem;
-use super::watch::{Snapshot, Watches};
+use super::query::{Snapshot, Update, Watches};
 use crate::forward::{Acting, Forward};
 use crate::nodes::Nodes;
 
@@ -95,7 +95,7 @@ impl<N: Nodes> Presences<N> {
             return Err(Problem::invalid(format!("the key of a join must have 1 to {NAME_BYTES_MAX} bytes")));
         }
 
-        let snapshots = self.watches.watch(vec![key.clone()], principal)?;
+        let snapshots = self.watches.watch(vec![key.clone()], principal, &[])?;
         let sender = Sender {
             member: member_id(&principal.name, client_key),
             user: principal.name.to_string(),
@@ -123,7 +123,7 @@ impl<N: Nodes> Presences<N> {
         let shared = Arc::new(Shared::new(Source(self.forward.seams.random.next_u64())));
         let (rooms, polls) = (self.rooms.clone(), self.polls.clone());
         let (forward, seams) = (self.forward.clone(), self.forward.seams.clone());
-        let (key, access) = (key.clone(), self.watches.access_check());
+        let (key, access) = (key.clone(), self.watches.clone());
         self.forward
             .seams
             .spawner
@@ -190,8 +190,8 @@ fn check_size(json: &str) -> Result<(), Problem> {
 }
 
 /// Lets a join receive only while its watch shows a state. A stale watch may have missed the user's removal.
-async fn guard_seat(shared: Arc<Shared>, seat: u64, mut snapshots: BoxStream<'static, (EntityKey, Snapshot)>) {
-    while let Some((_, snapshot)) = snapshots.next().await {
+async fn guard_seat(shared: Arc<Shared>, seat: u64, mut snapshots: BoxStream<'static, Update>) {
+    while let Some(Update { snapshot, .. }) = snapshots.next().await {
         let may_read = matches!(snapshot, Snapshot::State(..));
         if shared.room.lock().admit(seat, may_read) {
             shared.change(|_| ());

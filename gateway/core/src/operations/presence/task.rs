@@ -19,7 +19,7 @@ use super::room::PresenceRoom;
 use crate::forward::{Forward, Reply};
 use crate::nodes::Nodes;
 use crate::operations::problem::Problem;
-use crate::operations::watch::AccessCheck;
+use crate::operations::query::Watches;
 
 /// Minimum time between the starts of two messages. The first after a quiet spell goes at once.
 const SEND_INTERVAL_MIN: Duration = Duration::from_millis(50);
@@ -53,7 +53,7 @@ pub(super) struct Task<N> {
     pub(super) rooms: Rooms,
     pub(super) polls: Arc<Semaphore>,
     pub(super) forward: Arc<Forward<N>>,
-    pub(super) access: AccessCheck<N>,
+    pub(super) access: Arc<Watches<N>>,
     pub(super) seams: Seams,
 }
 

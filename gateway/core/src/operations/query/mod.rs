@@ -33,7 +33,9 @@ use berth_shared::seam::BootInstant;
 use futures_util::future::BoxFuture;
 
 pub(crate) use self::answer::{Answer, Entity, FoundPage, Group, Totals};
-pub(crate) use self::live::{Change, Content, Frame, Framed, Framer, Live, LiveQueries, Refresh, Report};
+pub(crate) use self::live::{
+    Change, Content, Frame, Framed, Framer, Live, LiveQueries, Refresh, Report, Snapshot, Update, Watches,
+};
 pub(crate) use self::request::{
     CONDITIONS_MAX, Caller, Condition, LIMIT_DEFAULT, ListRequest, Operator, Order, Paging, QueryRequest, TotalsRequest,
 };

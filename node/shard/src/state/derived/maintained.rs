@@ -381,6 +381,8 @@ impl Maintained {
         if let Some(since) = self.watched.get_mut(key) {
             *since = Since::Erased;
         }
+        // Its watches go from the tombstone to version 0, without an event.
+        self.recent.families.forget(key);
         self.remove_feed_rows(key, time_micros, &[]);
     }
 

@@ -5,8 +5,8 @@
 //! `relatives`, and makes them `due`. Each run is planned and routed anew, so a live query survives failovers and changes of indexes.
 //! While owners do not answer, a subscription reads `replicas` instead, if its consistency allows that.
 //!
-//! Each `run` waits for one of the `turns`, and names the members on its query's `roster`. The watches of sockets may run in `frames`
-//! instead, which read a whole family at one moment.
+//! Each `run` waits for one of the `turns`, and names the members on its query's `roster`. The queries of sockets may run in `frames`
+//! instead, which read a whole family at one moment, and also serve all watched entities.
 
 mod due;
 mod frames;
@@ -35,24 +35,24 @@ use futures_util::stream::BoxStream;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-pub(crate) use self::frames::{Change, Content, Frame, Framed, Framer};
+pub(crate) use self::frames::{Change, Content, Frame, Framed, Framer, Snapshot, Update, Watches};
 pub(super) use self::kind::Interest;
 pub(super) use self::ranges::End;
 pub(crate) use self::refresh::Refresh;
 
 use self::due::{Due, Urgency};
-use self::frames::Families;
+use self::frames::{Entities, Families};
 use self::kind::Kinds;
 use self::shared::Table;
 use self::subscription::Subscription;
 use self::viewer::Viewer;
 use super::plan::Question;
 use super::{Answer, Caller, Condition, FoundPage, Queries, QueryRequest, Request, Totals, TotalsRequest};
+use crate::config::Config;
 use crate::nodes::Nodes;
 use crate::operations::limits::CallerLimits;
 use crate::operations::problem::Problem;
 use crate::operations::streams::StreamPermit;
-use crate::operations::watch::Watches;
 
 /// Limit on concurrent runs with a low urgency, so that a failover delays neither commands nor the queries that have changes.
 const UNHURRIED_RUNS_MAX: usize = 8;
@@ -69,6 +69,7 @@ pub(crate) struct LiveQueries<N> {
     totals: Table<TotalsRequest>,
     kinds: Kinds,
     families: Families,
+    entities: Entities<N>,
     unhurried_turns: Semaphore,
     replica_turns: Semaphore,
     /// When any of them last got an answer.
@@ -76,8 +77,6 @@ pub(crate) struct LiveQueries<N> {
 
     queries: Arc<Queries<N>>,
     limits: Arc<CallerLimits>,
-    /// Frames include watched entities.
-    watches: Arc<Watches<N>>,
     seams: Seams,
     tracing: Tracing,
 }
@@ -141,20 +140,20 @@ impl<N: Nodes> LiveQueries<N> {
     pub(in crate::operations) fn new(
         queries: &Arc<Queries<N>>,
         limits: &Arc<CallerLimits>,
-        watches: &Arc<Watches<N>>,
+        config: &Config,
         tracing: Tracing,
     ) -> Self {
         Self {
             pages: Table::default(),
             totals: Table::default(),
             kinds: Kinds::default(),
-            families: Families::default(),
+            families: Families::new(config.watch_polls_max()),
+            entities: Entities::new(&queries.forward, config.watched_entities_max),
             unhurried_turns: Semaphore::new(UNHURRIED_RUNS_MAX),
             replica_turns: Semaphore::new(REPLICA_READS_MAX),
             answered_at: Mutex::default(),
             queries: queries.clone(),
             limits: limits.clone(),
-            watches: watches.clone(),
             seams: queries.forward.seams.clone(),
             tracing,
         }

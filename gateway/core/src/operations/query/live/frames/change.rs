@@ -6,8 +6,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{Content, patch};
-use crate::operations::watch::Snapshot;
+use super::{Content, Snapshot, patch};
 
 /// Limit on the patches that a state remembers. Together they are also smaller than the state.
 const PATCHES_MAX: usize = 8;
@@ -34,8 +33,13 @@ impl Kept {
         Arc::new(Self { content, patches: Mutex::default(), _room: room })
     }
 
+    /// `None` for a query.
+    pub(super) fn snapshot(&self) -> Option<&Snapshot> {
+        if let Content::Entity(_, snapshot) = &self.content { Some(snapshot) } else { None }
+    }
+
     fn state(&self) -> Option<&Bytes> {
-        if let Content::Entity(_, Snapshot::State(_, state)) = &self.content { Some(state) } else { None }
+        if let Snapshot::State(_, state) = self.snapshot()? { Some(state) } else { None }
     }
 }
 

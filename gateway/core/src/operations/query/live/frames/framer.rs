@@ -1,5 +1,5 @@
-//! Makes the frames of one family for one socket. It reads only when its socket asks for the next frame, so nothing queues up for a
-//! slow client.
+//! Makes the frames of one family for a socket or a lone watch. It reads only when it is asked for the next frame, so nothing queues
+//! up for a slow client.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use berth_shared::auth::Principal;
 use berth_shared::key::EntityKey;
-use berth_shared::planted::{self, Bug};
+use berth_shared::protocol::query::FieldPath;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -16,15 +16,13 @@ use tokio::sync::Notify;
 use super::super::roster::Seat;
 use super::change::{Change, Kept};
 use super::family::{Following, View};
-use super::reading::{Outcome, Reading};
+use super::reading::{Reading, Reason};
 use super::topic::{Name, Topic};
-use super::{Content, Framed};
+use super::{Framed, root_of};
 use crate::admission::callers::WatchHold;
 use crate::nodes::Nodes;
-use crate::operations::problem::Problem;
 use crate::operations::query::LiveQueries;
 use crate::operations::streams::QueryPermit;
-use crate::operations::watch::Snapshot;
 
 /// Time without a frame after which the watches leave, so that their streams report the outage.
 const PATIENCE: Duration = Duration::from_secs(25);
@@ -48,8 +46,8 @@ pub(crate) struct Frame {
     pub(crate) ticket: u64,
     /// The watches that show something else than before.
     pub(crate) contents: Vec<(u64, Change)>,
-    /// The watches that must go on without frames. The socket removes them. A query that is stale for now has the cause.
-    pub(crate) leaving: Vec<(u64, Option<Problem>)>,
+    /// The watches without a content. A socket removes them.
+    pub(crate) leaving: Vec<(u64, Reason)>,
 }
 
 #[derive(Default)]
@@ -69,14 +67,33 @@ struct Watch {
     /// The content of its last frame.
     shown: Mutex<Option<Arc<Kept>>>,
     /// Its parts of the limits.
-    _held: (Option<WatchHold>, Option<QueryPermit>),
+    _held: Held,
 }
 
+type Held = (Option<WatchHold>, Option<QueryPermit>);
+
 impl<N: Nodes> Framer<N> {
-    /// `None` if the gateway cannot follow another family.
+    /// `None` if the gateway has no long poll for the family, because ordinary live queries learn of changes sooner then.
     pub(crate) fn new(live: &Arc<LiveQueries<N>>, root: &EntityKey) -> Option<Arc<Self>> {
-        let following = live.families.follow(root, live)?;
-        Some(Arc::new(Self { live: live.clone(), following, state: Mutex::default(), changed: Notify::new() }))
+        Some(Self::of_family(live, root)).filter(|framer| framer.following.family.has_long_poll())
+    }
+
+    /// A framer with one entity, which its caller has counted already. `None` if the gateway watches as many as it may.
+    pub(super) fn of_entity(
+        live: &Arc<LiveQueries<N>>,
+        number: u64,
+        key: &EntityKey,
+        principal: &Principal,
+        needed: &[FieldPath],
+    ) -> Option<Arc<Self>> {
+        let framer = Self::of_family(live, &root_of(key));
+        framer.insert(number, Name::of_entity(key.clone(), principal, needed), principal, (None, None))?;
+        Some(framer)
+    }
+
+    fn of_family(live: &Arc<LiveQueries<N>>, root: &EntityKey) -> Arc<Self> {
+        let following = live.families.follow(root, live);
+        Arc::new(Self { live: live.clone(), following, state: Mutex::default(), changed: Notify::new() })
     }
 
     /// Adds a watch of this family, unless a limit is reached. `time` is the limit for a run of a query. Its first content includes
@@ -88,8 +105,11 @@ impl<N: Nodes> Framer<N> {
             Framed::Page(request) => (None, Some(live.limits.enter_live_query(principal, request).ok()?)),
             Framed::Totals(request) => (None, Some(live.limits.enter_live_query(principal, request).ok()?)),
         };
-        let (topic, seat) =
-            Topic::join(Name::of(framed, principal, time, live), principal, &self.following.family, live)?;
+        self.insert(number, Name::of(framed, principal, time, live), principal, held)
+    }
+
+    fn insert(&self, number: u64, name: Name, principal: &Principal, held: Held) -> Option<()> {
+        let (topic, seat) = Topic::join(name, principal, &self.following.family, &self.live)?;
         let (ticket, mut state) = (self.following.family.ask(), self.state.lock());
         let watch = Watch { topic, seat, ticket, reading: Mutex::default(), shown: Mutex::default(), _held: held };
         state.watches.insert(number, Arc::new(watch));
@@ -111,26 +131,48 @@ impl<N: Nodes> Framer<N> {
         ticket
     }
 
+    /// Has the next frame show a watch's whole content, even if that is unchanged.
+    pub(super) fn repeat(&self, number: u64) {
+        if let Some(watch) = self.state.lock().watches.get(&number) {
+            *watch.shown.lock() = None;
+        }
+        self.refresh();
+    }
+
     /// Waits for the next frame, which may be empty. Without watches, it returns at once.
     pub(crate) async fn next(self: Arc<Self>) -> Frame {
         self.until_due().await;
-        let spawner = self.live.seams.spawner;
-        let attempts = async {
-            loop {
-                if let Some(frame) = self.attempt().await {
-                    return frame;
-                }
-                spawner.sleep(RETRY_PAUSE).await;
-                self.refresh();
-            }
-        };
         // Boxed, because most framers wait most of the time, and should be small then.
-        let frame = Box::pin(spawner.timeout(PATIENCE, attempts)).await.unwrap_or_else(|| self.give_up());
-        self.state.lock().served = frame.ticket;
-        frame
+        Box::pin(self.live.seams.spawner.timeout(PATIENCE, self.make())).await.unwrap_or_else(|| self.give_up())
     }
 
-    async fn until_due(&self) {
+    /// Makes the frame that is due.
+    pub(super) async fn make(&self) -> Frame {
+        loop {
+            if let Some(frame) = self.attempt().await {
+                self.state.lock().served = frame.ticket;
+                return frame;
+            }
+            self.live.seams.spawner.sleep(RETRY_PAUSE).await;
+            self.refresh();
+        }
+    }
+
+    /// Reads a content that the gateway has no room for, in the newest view. No later frame is older.
+    pub(super) async fn read_without_room(&self, number: u64) -> Option<Arc<Kept>> {
+        let watch = self.state.lock().watches.get(&number)?.clone();
+        let family = &self.following.family;
+        let view = family.with_view(watch.ticket, |view, _| view).await;
+        let reading = watch.topic.read_without_room(&self.live, family, view, watch.seat());
+        reading.found().await.outcome.share(watch.seat())?.ok()
+    }
+
+    /// Returns once the family's owner has not answered for this time.
+    pub(super) async fn until_silent(&self, time: Duration) {
+        self.following.family.until_silent(time).await;
+    }
+
+    pub(super) async fn until_due(&self) {
         loop {
             let mut touches = FuturesUnordered::new();
             {
@@ -172,19 +214,22 @@ impl<N: Nodes> Framer<N> {
         else {
             return Some(self.give_up());
         };
-        let mut outcomes = Vec::with_capacity(readings.len());
-        for reading in &readings {
-            match &reading.found().await.outcome {
-                Outcome::Retry => return None,
-                outcome => outcomes.push(outcome),
-            }
+        let mut shares = Vec::with_capacity(readings.len());
+        for (watch, reading) in watches.values().zip(&readings) {
+            shares.push(reading.found().await.outcome.share(watch.seat())?);
         }
+
         let mut frame = Frame { ticket, ..Frame::default() };
-        for ((number, watch), outcome) in watches.iter().zip(outcomes) {
-            match (watch.content(outcome), outcome) {
-                (Some(kept), _) => frame.contents.extend(watch.show(kept).map(|change| (*number, change))),
-                (None, Outcome::NotReady(cause)) => frame.leaving.push((*number, Some(cause.clone()))),
-                (None, _) => frame.leaving.push((*number, None)),
+        for ((number, watch), share) in watches.iter().zip(shares) {
+            match share {
+                Ok(kept) => frame.contents.extend(watch.show(kept).map(|change| (*number, change))),
+                Err(reason) => {
+                    // The client may get another state by another way, so no later patch can build on this one.
+                    if matches!(reason, Reason::NoRoom) {
+                        *watch.shown.lock() = None;
+                    }
+                    frame.leaving.push((*number, reason));
+                }
             }
         }
         Some(frame)
@@ -213,7 +258,7 @@ impl<N: Nodes> Framer<N> {
 
     /// Finds or begins a reading that holds in `view`, which is the family's newest. A new one is added to `all`.
     fn reading_for(&self, watch: &Watch, view: View, all: &mut Vec<Weak<Reading>>) -> Arc<Reading> {
-        let (seat, mut own) = (watch.seat.as_ref().map_or(0, |seat| seat.number), watch.reading.lock());
+        let (seat, mut own) = (watch.seat(), watch.reading.lock());
         let found = [watch.topic.latest(), own.clone()].into_iter().flatten().find(|it| it.holds(view.poll, seat));
         let reading = found.unwrap_or_else(|| {
             let reading = watch.topic.read(&self.live, &self.following.family, view);
@@ -224,28 +269,17 @@ impl<N: Nodes> Framer<N> {
     }
 
     fn give_up(&self) -> Frame {
-        let state = self.state.lock();
-        let leaving = state.watches.keys().map(|number| (*number, None)).collect();
+        let mut state = self.state.lock();
+        state.served = state.wanted;
+        let leaving = state.watches.keys().map(|number| (*number, Reason::Unfit)).collect();
         Frame { ticket: state.wanted, contents: Vec::new(), leaving }
     }
 }
 
 impl Watch {
-    /// What the watch's user may see of an outcome. `None` if the watch must leave.
-    fn content(&self, outcome: &Outcome) -> Option<Arc<Kept>> {
-        let (kept, admitted) = match outcome {
-            Outcome::Read(kept, admitted) => (kept, admitted),
-            Outcome::ByReader(contents) => return contents.get(&self.seat.as_ref()?.number).cloned(),
-            Outcome::Retry | Outcome::NotReady(_) | Outcome::Unfit => return None,
-        };
-        let is_refused =
-            self.seat.as_ref().zip(admitted.as_ref()).is_some_and(|(seat, all)| !all.contains(&seat.number));
-        match &kept.content {
-            _ if !is_refused || planted::is(Bug::SharedAnswerIgnoresVerdict) => Some(kept.clone()),
-            // A stranger sees the same as for an entity that does not exist.
-            Content::Entity(key, _) => Some(Kept::new(Content::Entity(key.clone(), Snapshot::Absent), None)),
-            Content::Page(..) | Content::Totals(_) => None,
-        }
+    /// 0 if its topic has no members.
+    fn seat(&self) -> u64 {
+        self.seat.as_ref().map_or(0, |seat| seat.number)
     }
 
     /// Notes the watch's content. `None` if the client has it.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use berth_shared::key::EntityKey;
+use berth_shared::problem::Code;
 use berth_shared::protocol::changes::{ANCESTORS, REFERRED, Touched};
 use berth_shared::protocol::views::FamilyNews;
 use berth_shared::seam::BootInstant;
@@ -12,7 +13,6 @@ use tokio::sync::SetOnce;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::super::kind::Interest;
-use super::super::roster::Admitted;
 use super::change::Kept;
 use crate::operations::problem::Problem;
 
@@ -39,15 +39,27 @@ pub(super) struct Found {
 }
 
 pub(super) enum Outcome {
-    /// With the members who may have it, if the topic has members.
-    Read(Arc<Kept>, Option<Admitted>),
-    /// An entity whose rules add fields, with the content for each member's seat.
-    ByReader(BTreeMap<u64, Arc<Kept>>),
+    /// The same for all watches.
+    Common(Share),
+    /// For each member who is allowed, or who must not learn that it is not.
+    BySeat(BTreeMap<u64, Share>),
     /// The view is lost, or its owner has not answered.
     Retry,
+}
+
+/// What one watch gets of an outcome.
+pub(super) type Share = Result<Arc<Kept>, Reason>;
+
+/// Why a frame lacks a watch.
+#[derive(Clone, Debug)]
+pub(crate) enum Reason {
+    /// The entity cannot be read, and a retry makes no sense.
+    Refused(Code, String),
+    /// The gateway cannot keep the entity's state.
+    NoRoom,
     /// The query's index is being built, or its entities are being migrated.
     NotReady(Problem),
-    /// The topic must be watched without frames.
+    /// The query is refused or slow, or the owner does not serve the watch for now.
     Unfit,
 }
 
@@ -122,6 +134,29 @@ impl Reading {
             }
         }
         !self.touched.is_cancelled()
+    }
+}
+
+impl Outcome {
+    /// False if the topic should be read again in the next view, whatever has changed.
+    pub(super) fn lasts(&self) -> bool {
+        matches!(self, Self::Common(Ok(_) | Err(Reason::NoRoom)) | Self::BySeat(_))
+    }
+
+    /// The share of the watch on this seat. `None` if the read must be repeated.
+    pub(super) fn share(&self, seat: u64) -> Option<Share> {
+        match self {
+            Self::Common(share) => Some(share.clone()),
+            Self::BySeat(shares) => Some(shares.get(&seat).cloned().unwrap_or(Err(Reason::Unfit))),
+            Self::Retry => None,
+        }
+    }
+}
+
+impl Reason {
+    /// The cause, if the watch is a query that is stale for now.
+    pub(crate) fn into_cause(self) -> Option<Problem> {
+        if let Self::NotReady(cause) = self { Some(cause) } else { None }
     }
 }
 

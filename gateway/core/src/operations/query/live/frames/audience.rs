@@ -6,15 +6,14 @@ use std::collections::BTreeMap;
 use berth_shared::auth::Principal;
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::access::{Added, AddingRule, Additions, Readers, User, is_shown};
-use berth_shared::protocol::peer;
 use berth_shared::protocol::query::FieldPath;
 use bytes::Bytes;
 
 use super::Snapshot;
 
-/// It belongs to a snapshot with the fields that every reader sees. The default is nobody.
-#[derive(Debug, Default)]
-pub(crate) struct Audience {
+/// It belongs to a snapshot with the fields that every reader sees.
+#[derive(Debug)]
+pub(super) struct Audience {
     readers: Readers,
     /// The three are as in [`Added`], and empty unless the kind's rules add fields.
     shown: Vec<String>,
@@ -28,24 +27,15 @@ impl Audience {
         Self { readers, shown, rules, states }
     }
 
-    pub(super) fn anyone() -> Self {
-        Self { readers: Readers { anyone: true, ..Readers::default() }, ..Self::default() }
-    }
-
-    /// True if readers may see different fields.
-    pub(crate) fn differs_by_reader(&self) -> bool {
-        !self.rules.is_empty()
-    }
-
     /// The additions of a user, or `None` if the user may not read the entity.
-    pub(crate) fn judge(&self, principal: &Principal, key: &EntityKey) -> Option<Additions> {
+    pub(super) fn judge(&self, principal: &Principal, key: &EntityKey) -> Option<Additions> {
         let user = User { principal: &principal.name, claims: &principal.claims };
         let includes = |readers: &Readers| readers.include(user, key.id());
         includes(&self.readers).then(|| self.rules.iter().map(|rule| includes(&rule.readers)).collect())
     }
 
     /// What a user who was judged so sees of the audience's `snapshot`. `None` if the node has not sent that state.
-    pub(crate) fn seen(&self, judged: Option<Additions>, snapshot: &Snapshot) -> Option<Snapshot> {
+    pub(super) fn seen(&self, judged: Option<Additions>, snapshot: &Snapshot) -> Option<Snapshot> {
         match (judged, snapshot) {
             (None, _) => Some(Snapshot::Absent),
             (Some(additions), Snapshot::State(tag, _)) if additions != Additions::NONE => {
@@ -58,22 +48,8 @@ impl Audience {
     /// True if the kind's rules add fields, and a reader with these additions does not see this one.
     pub(super) fn hides(&self, additions: Additions, field: &FieldPath) -> bool {
         let mut holding = self.rules.iter().enumerate().filter(|(place, _)| additions.has(*place));
-        self.differs_by_reader()
+        !self.rules.is_empty()
             && !is_shown(field, &self.shown)
             && !holding.any(|(_, rule)| is_shown(field, &rule.fields))
-    }
-
-    /// Continues a checksum with all that decides what users see.
-    pub(super) fn checksum(&self, before: u32) -> u32 {
-        let encoded = peer::encode(&(&self.readers, &self.readers.joint, &self.rules)).unwrap_or_default();
-        let states = self.states.values();
-        states.fold(crc32c::crc32c_append(before, &encoded), |checksum, state| crc32c::crc32c_append(checksum, state))
-    }
-
-    /// The memory that it takes, roughly.
-    pub(super) fn bytes(&self) -> usize {
-        let fields = self.rules.iter().flat_map(|rule| &rule.fields).chain(&self.shown);
-        let lists = self.rules.iter().map(|rule| &rule.readers).chain([&self.readers]).map(Readers::bytes);
-        fields.map(String::len).chain(lists).chain(self.states.values().map(Bytes::len)).sum()
     }
 }
