@@ -74,7 +74,7 @@ pub enum Handling {
 
 /// The version since which an entity has wanted a value without interruption, as far as one owner has seen. Forgetting is safe,
 /// and costs one more claim. Without it, an entity that changes during every round trip would never get its answer.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct WantedSince(BTreeMap<(EntityKey, ValueHash), Version>);
 
 /// The values that a decision begins to want, each with its version, and those that it no longer wants. They enter

@@ -199,7 +199,7 @@ impl Journey {
         let mut candidates = next.candidates(&self.ids).into_iter().peekable();
         while let Some(body) = candidates.peek() {
             let verdict = trial.as_mut().map(|trial| trial.attempt(&to, next.command, body, has_rules && !needs_key));
-            match verdict.transpose()?.unwrap_or(Verdict::Accepted(Vec::new())) {
+            match verdict.unwrap_or(Verdict::Accepted(Vec::new())) {
                 Verdict::Accepted(until) => {
                     self.steps.push(Step { until, ..next.step(body.clone(), needs_key) });
                     return Ok(true);
@@ -233,14 +233,14 @@ impl Journey {
         let (to, reason) = (EntityKey::new(&next.kind.name, &self.ids[&next.kind.name])?, next.reason.clone());
         let earlier: Vec<Step> = self.steps.iter().filter(|step| step.kind == next.kind.name).cloned().collect();
         for step in earlier {
-            let verdict = trial.attempt(&to, &step.command, &step.body, trial.has_rules() && !step.needs_key)?;
+            let verdict = trial.attempt(&to, &step.command, &step.body, trial.has_rules() && !step.needs_key);
             let Verdict::Accepted(until) = verdict else { continue };
             self.steps.push(Step { until, ..step });
             if self.append(next, Some(trial), stage)? {
                 return Ok(true);
             }
             self.steps.pop();
-            trial.undo()?;
+            trial.undo();
         }
         next.reason = reason;
         Ok(false)

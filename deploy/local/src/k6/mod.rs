@@ -89,7 +89,7 @@ pub(crate) fn run(
             let inside = std::path::absolute(target)?.starts_with(std::path::absolute(path)?);
             ensure!(!inside, "the test would be deployed with the kinds; choose a folder outside {}", path.display());
             let own = own()?;
-            let registry = Folder::read(path, &own)?.registry;
+            let registry = Folder::read_for_trials(path, &own)?.registry;
             (described(&registry)?, Some(registry), samples::collect(path, &own)?)
         }
         // A program may be unable to build its kinds without its settings. The steps then stay untried.

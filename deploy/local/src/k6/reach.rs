@@ -1,5 +1,5 @@
 //! Follows the consequences of a tried command, to find those that a load test must not have: an HTTP call, or a message to an
-//! entity whose id lacks the test's prefix. It also runs timers and postponed messages, so the world is spoilt afterwards.
+//! entity whose id lacks the test's prefix. It also runs timers and postponed messages, so it needs a world of its own.
 
 use berth_node::entity::testing::parts::{Step, Stop, Subject};
 use berth_node::entity::{EntityKey, Registry};
@@ -14,15 +14,13 @@ const TIMERS_MAX: usize = 8;
 /// Returns a reason to leave out the command that the world has just accepted, if there is one.
 ///
 /// Messages arrive one by one, because a receiver that rejects one here leaves no trace, and may yet accept it in a cluster.
-pub(super) fn harm(world: &mut Subject, registry: &Registry) -> Option<String> {
+pub(super) fn harm(mut world: Subject, registry: &Registry) -> Option<String> {
     let makes_calls = |key: &EntityKey| registry.get(key.kind()).is_some_and(|kind| !kind.endpoints().is_empty());
     let mut timers = 0;
     for _ in 0..STEPS_MAX {
-        let described = world.describe();
-        let entities = described["entities"].as_object().into_iter().flatten();
-        let entities: Vec<_> = entities.filter_map(|(name, entity)| Some((own(name)?, &entity["timer"]))).collect();
-        let mut messages = messages(&described);
-        let reached = entities.iter().map(|(key, _)| key).chain(messages.iter().map(|message| &message.to));
+        let entities = || world.timers().filter(|(key, _)| is_own(key));
+        let mut messages = messages(&world.messages());
+        let reached = entities().map(|(key, _)| key).chain(messages.iter().map(|message| &message.to));
         for key in reached {
             if makes_calls(key) {
                 return Some("reaches a kind that makes HTTP calls".to_owned());
@@ -31,8 +29,8 @@ pub(super) fn harm(world: &mut Subject, registry: &Registry) -> Option<String> {
             }
         }
         messages.sort_by_key(|message| message.is_postponed);
-        let due = entities.into_iter().filter(|(_, timer)| !timer.is_null() && timers < TIMERS_MAX);
-        let ring = due.min_by_key(|(_, timer)| timer.to_string()).map(|(key, _)| Step::Ring(key));
+        let due = entities().filter(|(_, timer)| timer.is_some() && timers < TIMERS_MAX);
+        let ring = due.min_by_key(|(_, timer)| *timer).map(|(key, _)| Step::Ring(key.clone()));
         let mut steps = messages.into_iter().map(|message| message.delivery).chain(ring);
         let taken = steps.find(|step| !matches!(world.take(&mut step.clone()), Err(Stop::Impossible(_))))?;
         timers += usize::from(matches!(taken, Step::Ring(_)));
@@ -47,8 +45,7 @@ struct Message {
 }
 
 /// The messages from the test's entities. Those that the cluster starts by itself send theirs without the test too.
-fn messages(described: &Value) -> Vec<Message> {
-    let all = described["messages"].as_array().map_or(&[][..], Vec::as_slice);
+fn messages(all: &[Value]) -> Vec<Message> {
     let read = |(place, message): (usize, &Value)| {
         let (from, to) = (own(message["from"].as_str()?)?, parse(message["to"].as_str()?)?);
         let is_alike = |other: &&Value| ["from", "to", "command"].iter().all(|part| other[part] == message[part]);

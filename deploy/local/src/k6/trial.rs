@@ -11,10 +11,11 @@ use serde_json::Value;
 use super::{reach, unique};
 
 pub(super) struct Trial {
-    plan: Plan,
+    registry: Registry,
+    /// It has only the accepted commands. Each attempt runs in a copy.
     world: Subject,
-    /// The steps that have led to `world`. Replaying them undoes a later one.
-    steps: Vec<Step>,
+    /// The world before the last of them.
+    earlier: Option<Subject>,
     /// The values that unique fields have had.
     pub(super) claimed: Vec<Value>,
     /// Allows a command to delete its own entity, if that is a child. A deleted root would be missed by the clean-up.
@@ -34,23 +35,18 @@ pub(super) enum Verdict {
 
 impl Trial {
     pub(super) fn new(registry: Registry) -> anyhow::Result<Self> {
-        let plan = Plan::new(registry, None).map_err(Error::msg)?;
-        let steps = vec![Step::DeliverAll];
-        Ok(Self { world: replay(&plan, &steps)?, plan, steps, claimed: Vec::new(), allows_deletions: false })
+        let plan = Plan::new(registry.clone(), None).map_err(Error::msg)?;
+        let mut world = Subject::new(&plan, start()).map_err(Error::msg)?;
+        world.take(&mut Step::DeliverAll).map_err(|stop| anyhow::anyhow!("the kinds cannot be tried: {stop}"))?;
+        Ok(Self { registry, world, earlier: None, claimed: Vec::new(), allows_deletions: false })
     }
 
     /// True if any kind has rules for end users.
     pub(super) fn has_rules(&self) -> bool {
-        self.plan.rules.registry.iter().any(|kind| kind.access().is_some())
+        self.registry.iter().any(|kind| kind.access().is_some())
     }
 
-    pub(super) fn attempt(
-        &mut self,
-        to: &EntityKey,
-        name: &str,
-        body: &Value,
-        is_user: bool,
-    ) -> anyhow::Result<Verdict> {
+    pub(super) fn attempt(&mut self, to: &EntityKey, name: &str, body: &Value, is_user: bool) -> Verdict {
         let mut caller = Caller::trusted("jwt:user");
         if is_user {
             caller.roles = Roles::named(["use"]);
@@ -63,67 +59,58 @@ impl Trial {
             order: KeyOrder::default(),
             copies: Vec::new(),
         };
-        let refusal = match self.world.take(&mut step).map(|done| done.rejections.into_iter().next()) {
-            Ok(Some(code)) if code == "forbidden" && is_user => return Ok(Verdict::Forbidden),
-            Ok(Some(code)) => return Ok(Verdict::Unfit(format!("was rejected with {code}"))),
-            Err(Stop::Impossible(_)) => return Ok(Verdict::Unfit("needs another body".to_owned())),
-            Err(Stop::Fault(_)) => Some(Verdict::Unfit("fails in the kind's code".to_owned())),
-            Ok(None) => reach::harm(&mut self.world, &self.plan.rules.registry).map(Verdict::Harmful),
-        };
-        let verdict = match refusal {
-            Some(refusal) => refusal,
-            None => self.settle(to, &step)?,
-        };
-        match verdict {
-            Verdict::Accepted(_) => self.steps.extend([step, Step::DeliverAll]),
-            _ => self.world = replay(&self.plan, &self.steps)?,
+        let mut world = self.world.clone();
+        match world.take(&mut step).map(|done| done.rejections.into_iter().next()) {
+            Ok(Some(code)) if code == "forbidden" && is_user => Verdict::Forbidden,
+            Ok(Some(code)) => Verdict::Unfit(format!("was rejected with {code}")),
+            Err(Stop::Impossible(_)) => Verdict::Unfit("needs another body".to_owned()),
+            Err(Stop::Fault(_)) => Verdict::Unfit("fails in the kind's code".to_owned()),
+            Ok(None) => match reach::harm(world.clone(), &self.registry) {
+                Some(harm) => Verdict::Harmful(harm),
+                None => self.settle(to, world),
+            },
         }
-        Ok(verdict)
     }
 
     /// Takes back the last accepted command.
-    pub(super) fn undo(&mut self) -> anyhow::Result<()> {
-        self.steps.truncate(self.steps.len() - 2);
-        self.world = replay(&self.plan, &self.steps)?;
-        Ok(())
+    pub(super) fn undo(&mut self) {
+        self.world = self.earlier.take().expect("a command was accepted since the last undoing");
     }
 
     /// The ids of the existing entities of a kind.
     pub(super) fn ids(&self, kind: &str) -> Vec<String> {
-        let (world, prefix) = (self.world.describe(), format!("{kind}/"));
-        let existing = world["entities"].as_object().into_iter().flatten().filter(|(_, it)| !it["state"].is_null());
-        existing.filter_map(|(key, _)| key.strip_prefix(&prefix).map(str::to_owned)).collect()
+        self.world.existing().filter(|key| key.kind() == kind).map(|key| key.id().to_owned()).collect()
     }
 
-    /// Takes a harmless step again, and delivers only the messages that are due at once.
-    fn settle(&mut self, to: &EntityKey, step: &Step) -> anyhow::Result<Verdict> {
-        self.world = replay(&self.plan, &[&self.steps[..], std::slice::from_ref(step)].concat())?;
-        let before = self.world.describe();
-        // The description has every entity with events, so one without a state there is deleted.
-        let may_be_gone = self.allows_deletions
-            && parent_kind(to.kind()).is_some()
-            && before["entities"].get(to.to_string()).is_some();
-        Ok(if self.world.take(&mut Step::DeliverAll).is_err() {
+    /// Delivers the messages that are due at once, in a world that has accepted a harmless command, and goes on with that world.
+    fn settle(&mut self, to: &EntityKey, mut world: Subject) -> Verdict {
+        let before = world.state(to).unwrap_or_default();
+        let may_be_gone =
+            self.allows_deletions && parent_kind(to.kind()).is_some() && world.timers().any(|(key, _)| key == to);
+        if world.take(&mut Step::DeliverAll).is_err() {
             Verdict::Unfit("sends a message that could not be delivered".to_owned())
-        } else if !may_be_gone && !self.ids(to.kind()).iter().any(|id| id == to.id()) {
+        } else if !may_be_gone && world.existing().all(|key| key != to) {
             Verdict::Unfit("leaves no entity".to_owned())
         } else {
-            Verdict::Accepted(self.note_claims(to, &before["entities"][to.to_string()]["state"]))
-        })
+            self.earlier = Some(std::mem::replace(&mut self.world, world));
+            Verdict::Accepted(self.note_claims(to, &before))
+        }
     }
 
     /// Notes the values of all unique fields. Returns a condition for each field of `to` from which a claim has moved one.
     fn note_claims(&mut self, to: &EntityKey, before: &Value) -> Vec<String> {
-        let (world, mut conditions) = (self.world.describe(), Vec::new());
-        for (key, entity) in world["entities"].as_object().into_iter().flatten() {
-            let kind = key.split('/').next().and_then(|name| self.plan.rules.registry.get(name));
-            let fields = kind.map_or_default(|kind| kind.unique());
-            let after = &entity["state"];
+        let mut conditions = Vec::new();
+        for key in self.world.existing() {
+            let fields = self.registry.get(key.kind()).map_or_default(|kind| kind.unique());
+            if fields.is_empty() {
+                continue;
+            }
+            let after = self.world.state(key).unwrap_or_default();
             let values =
                 fields.iter().filter_map(|field| after.pointer(&format!("/{}", field.path().replace('.', "/"))));
             for value in values.filter(|value| !value.is_null() && *value != "") {
                 self.claimed.push(value.clone());
-                let is_source = |(_, leaf): &(String, &Value)| *key == to.to_string() && *leaf == value;
+                let is_source = |(_, leaf): &(String, &Value)| key == to && *leaf == value;
                 for (pointer, _) in unique::leaves(before).into_iter().filter(is_source) {
                     let field = pointer.trim_start_matches('/').replace('/', ".");
                     match after.pointer(&pointer).unwrap_or(&Value::Null) {
@@ -136,12 +123,4 @@ impl Trial {
         }
         conditions
     }
-}
-
-fn replay(plan: &Plan, steps: &[Step]) -> anyhow::Result<Subject> {
-    let mut world = Subject::new(plan, start()).map_err(Error::msg)?;
-    for step in steps {
-        world.take(&mut step.clone()).map_err(|stop| anyhow::anyhow!("the kinds cannot be tried: {stop}"))?;
-    }
-    Ok(world)
 }

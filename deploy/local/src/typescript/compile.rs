@@ -47,6 +47,12 @@ impl Compiler {
         Ok(Self { host, own: kinds.without(|kind| kinds.is_example(kind)) })
     }
 
+    /// Its kinds run each command once, as a node does, because a second run in a fresh context takes many times as long.
+    pub(super) fn quick(&self) -> Self {
+        let host = berth_node::scripts_host(Options { is_development: false, ..self.host.options() });
+        Self { host: host.unwrap_or_else(|| self.host.clone()), own: self.own.clone() }
+    }
+
     /// The program's kinds, and those of the modules.
     pub(super) fn load(&self, modules: &Modules) -> Result<Registry, Mistake> {
         self.load_on(&self.host, modules)
@@ -57,12 +63,10 @@ impl Compiler {
         self.run_on(host, &self.deployment(modules)?)
     }
 
-    /// The result of [`Self::load`], and the same kinds for random tests. Those run each command once, as a node does, because a
-    /// second run in a fresh context takes many times as long.
+    /// The result of [`Self::load`], and the same kinds for random tests, which are [quick](Self::quick).
     pub(super) fn load_for_tests(&self, modules: &Modules) -> Result<(Registry, Registry), Mistake> {
         let deployment = self.deployment(modules)?;
-        let quick = berth_node::scripts_host(Options { is_development: false, ..self.host.options() });
-        Ok((self.run_on(&self.host, &deployment)?, self.run_on(quick.as_ref().unwrap_or(&self.host), &deployment)?))
+        Ok((self.run_on(&self.host, &deployment)?, self.run_on(&self.quick().host, &deployment)?))
     }
 
     fn deployment(&self, modules: &Modules) -> Result<Deployment, Mistake> {

@@ -28,7 +28,15 @@ pub(crate) struct Folder {
 impl Folder {
     /// `kinds` are the program's own.
     pub(crate) fn read(path: &Path, kinds: &Registry) -> anyhow::Result<Self> {
-        let compiler = Compiler::new(kinds)?;
+        Self::load(path, &Compiler::new(kinds)?)
+    }
+
+    /// The same with kinds that run each command once, as those of a node do.
+    pub(crate) fn read_for_trials(path: &Path, kinds: &Registry) -> anyhow::Result<Self> {
+        Self::load(path, &Compiler::new(kinds)?.quick())
+    }
+
+    fn load(path: &Path, compiler: &Compiler) -> anyhow::Result<Self> {
         let sources = Sources::read(path).map_err(|mistake| refused(&Sources::default(), path, &mistake))?;
         let sources = sources.without_tests();
         let loaded = sources.modules().and_then(|modules| Ok((compiler.load(&modules)?, modules)));

@@ -10,6 +10,7 @@ use crate::family::{self, HOLD_MAX};
 use crate::message::Written;
 use crate::{Call, CallResult, Entity, Message, Timestamp, call};
 
+#[derive(Clone)]
 pub(super) struct PendingCall {
     pub(super) call: Call,
     /// The time of its decision.

@@ -15,7 +15,7 @@ pub(super) struct Origin {
 }
 
 /// The removals of one id after which it could be used again.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Removals {
     pub(super) count: u32,
     /// The message that has caused the last one.

@@ -14,7 +14,7 @@ use crate::{Answer, Entity, EntityKey, Message, Outcome, Start};
 pub(super) type Claims = (Vec<Message>, WantedChanges);
 
 /// The scenario's stand-in for the entities of unique values.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct ValueClaims {
     since: WantedSince,
     /// Claims that have no outcome yet, oldest first.

@@ -4,7 +4,7 @@ use crate::family::HOLD_MAX;
 use crate::{Message, Timestamp};
 
 /// Only the times matter, so a question is known by the time at which its message may run.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Questions {
     open: Vec<Timestamp>,
     /// The one whose answer runs next. It holds back an expiry until then.

@@ -34,6 +34,7 @@ use crate::{Answer, Entity, EntityKey, Message, Outcome, Registry, Timestamp};
 /// Limit on the commands that run while time passes once, so that a loop fails its test instead of hanging.
 const COMMANDS_MAX: usize = 100_000;
 
+#[derive(Clone)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub(super) struct Runner {
     pub(super) registry: Registry,
@@ -97,6 +98,7 @@ pub(super) struct Runner {
 }
 
 /// A message from an entity to itself.
+#[derive(Clone)]
 struct Own {
     message: Message,
     /// Set if it is an answer.
@@ -110,6 +112,7 @@ struct Own {
 }
 
 /// A message that waits for its answer.
+#[derive(Clone)]
 pub(super) struct Unanswered {
     receiver: EntityKey,
     /// The command of the answer.

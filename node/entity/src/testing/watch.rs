@@ -28,6 +28,7 @@ pub struct Invariant<T> {
 type Check<T> = dyn Fn(&T) -> Result<bool, String> + Send + Sync;
 
 /// The checks of one entity.
+#[derive(Clone)]
 pub(super) struct Watch {
     invariants: Vec<Invariant<State>>,
     /// The fold of the first `folded` events. Unlike the runner's state, it has never been through JSON.

@@ -9,11 +9,13 @@ use crate::testing::watch::Watch;
 use crate::testing::world::network::{Network, Rules};
 use crate::{EntityKey, Timestamp};
 
+#[derive(Clone)]
 pub(super) enum Inner {
     One(Box<Runner>),
     Many(Box<Network>),
 }
 
+#[derive(Clone)]
 pub struct Subject(pub(super) Inner);
 
 impl Subject {
@@ -91,6 +93,11 @@ impl Subject {
             let (version, state, timer) = (runner.version, runner.state_value(), runner.timer);
             (runner.key.to_string(), json!({ "version": version, "state": state, "timer": timer, "calls": calls }))
         });
+        json!({ "entities": entities.collect::<Value>(), "messages": self.messages() })
+    }
+
+    /// The messages under way.
+    pub fn messages(&self) -> Vec<Value> {
         let letters = match &self.0 {
             Inner::One(_) => None,
             Inner::Many(network) => Some(&network.letters),
@@ -104,10 +111,20 @@ impl Subject {
                 "detail": details.map(|details| &details.detail),
             })
         });
-        json!({ "entities": entities.collect::<Value>(), "messages": messages.collect::<Value>() })
+        messages.collect()
     }
 
-    pub(super) fn state(&self, key: &EntityKey) -> Option<Value> {
+    /// Each entity that has events, with its timer.
+    pub fn timers(&self) -> impl Iterator<Item = (&EntityKey, Option<Timestamp>)> {
+        self.runners().filter(|runner| runner.version > 0).map(|runner| (&runner.key, runner.timer))
+    }
+
+    pub fn existing(&self) -> impl Iterator<Item = &EntityKey> {
+        self.runners().filter(|runner| runner.exists).map(|runner| &runner.key)
+    }
+
+    /// `None` if the entity does not exist.
+    pub fn state(&self, key: &EntityKey) -> Option<Value> {
         self.runners().find(|runner| runner.key == *key)?.state_value()
     }
 

@@ -11,7 +11,7 @@ use crate::testing::watch::shown;
 use crate::{Entity, EntityKey};
 
 /// All entities of a [`World`](super::World) at one moment, and the commands that clients have had accepted so far.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Entities {
     pub(in crate::testing) runners: BTreeMap<EntityKey, Runner>,
     /// The receiver, name, body and written body of each accepted command of a client, oldest first.

@@ -33,7 +33,7 @@ pub struct Rules {
     pub invariants_at_rest: Vec<Invariant<Entities>>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(in crate::testing) struct Network {
     pub(in crate::testing) rules: Rules,
     pub(in crate::testing) entities: Entities,
@@ -55,7 +55,7 @@ pub(in crate::testing) struct Network {
 }
 
 /// A message that is under way.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(in crate::testing) struct Letter {
     pub(in crate::testing) from: EntityKey,
     pub(in crate::testing) to: EntityKey,
