@@ -59,6 +59,7 @@ mod successors;
 mod threads;
 mod trials;
 mod unchanged;
+mod undeletions;
 mod unique_values;
 mod watched_defaults;
 mod wire;

@@ -165,6 +165,8 @@ impl ScriptKind {
             return Err(self.mistake("migrate", message));
         }
         let json = self.invoke("migrate", Function::Migrate, &self.prepared(before)?, &before.version.to_string())?;
+        // The function cannot know the fields that later releases have added with a default.
+        let json = defaults::fill(self.defaults.get(&current).map_or_default(Vec::as_slice), &json);
         self.replaced(before, self.checked_state("migrate", &json, None)?)
     }
 

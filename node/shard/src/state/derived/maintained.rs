@@ -324,7 +324,10 @@ impl Maintained {
             }
             self.begin_on_demand(key.kind());
             for relation in self.definitions.relations.of(key.kind()) {
-                if let Some(resident) = entities.peek(key).filter(|resident| resident.version == change.version) {
+                // Its descendants have returned before it, unseen, and their rows may be in the range of any query.
+                if first.is_undeletion() {
+                    self.recent.forget(&relation.kind);
+                } else if let Some(resident) = entities.peek(key).filter(|it| it.version == change.version) {
                     self.recent.note_relative(relation, key, resident, index, first.time_micros);
                 }
             }
