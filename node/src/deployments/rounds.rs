@@ -81,7 +81,8 @@ impl Deployments {
         }
 
         while let Some(mut walk) = walks.pop_front() {
-            let (search, advance) = (&searches[walk.search], &mut advances[walk.advance]);
+            let search = &searches[walk.search];
+            let advance = &mut advances[walk.advance];
             match walk.take_turn(search, advance, until).await {
                 Ok(true) => walks.push_back(walk),
                 Ok(false) => {}

@@ -55,7 +55,8 @@ async fn an_oversized_entity_fails_only_the_queries_that_it_matches() {
     assert_eq!(statuses(&shop, USER, "", &[KEY]).await, [200; 2]);
     assert_eq!(ask(&shop, "entities", "key:bob", "&partial=true", &[]).await.json()["unreadable"], 1);
 
-    let (path, mut connection) = (format!("/v1/entities/room?where=members[]:eq:{USER}"), shop.0.gateway().await);
+    let path = format!("/v1/entities/room?where=members[]:eq:{USER}");
+    let mut connection = shop.0.gateway().await;
     let live = connection.begin("GET", &path, &[KEY, ("accept", "text/event-stream")], "").await.unwrap();
     put(&shop, "large", "all", USER, 300).await;
     let streamed = live.into_body().collect().await.unwrap().to_bytes();

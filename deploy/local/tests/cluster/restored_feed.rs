@@ -216,7 +216,8 @@ async fn a_rewound_group_ends_equal_to_the_cluster() {
     count(&mut gateway).await;
     let between = now(&lost);
     count(&mut gateway).await;
-    let (group, mut rows) = (lost.client().feed().from_start().group("g"), Rows::new());
+    let group = lost.client().feed().from_start().group("g");
+    let mut rows = Rows::new();
     consume(&lost, &group, &mut rows).await.unwrap();
     let stored = gateway.get("/v1/entities/berth-consumer/g").await.json();
     lost.stop("TERM").await;

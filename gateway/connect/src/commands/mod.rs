@@ -73,7 +73,9 @@ pub(crate) async fn send(client: &Client, orders: &[Order], scope: Scope) -> Vec
     let turns: HashMap<_, _> =
         orders.iter().map(|order| (order.command.family(), Semaphore::new(FAMILY_IN_FLIGHT_MAX))).collect();
     let in_flight = Semaphore::new(IN_FLIGHT_MAX);
-    let (pause, turns, in_flight) = (&pause, &turns, &in_flight);
+    let pause = &pause;
+    let turns = &turns;
+    let in_flight = &in_flight;
     let send_places = |places: Vec<usize>| async move {
         let _turn = turns[&orders[places[0]].command.family()].acquire().await;
         let sent = send_chain(Chain::new(client, in_flight), orders, &places, pause).await;

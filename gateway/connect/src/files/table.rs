@@ -142,7 +142,8 @@ impl Header {
     }
 
     fn object(&self, fields: &[String], cells: &StringRecord) -> Result<Box<RawValue>, String> {
-        let (wanted, found) = (fields.len(), cells.len());
+        let wanted = fields.len();
+        let found = cells.len();
         if found < wanted {
             return Err(format!("the row has {found} of the {wanted} cells that the header names"));
         }

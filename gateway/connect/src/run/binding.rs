@@ -354,7 +354,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_partition_that_has_lost_its_position_stops() {
-        let (world, binding) = (World::default(), Binding::new(&crate::witness::context_with_ledgers()));
+        let world = World::default();
+        let binding = Binding::new(&crate::witness::context_with_ledgers());
         let runtime = Runtime::unobserved(Flow { binding: Some(binding), ..world.flow(".") });
         let mut writer = position::open(&runtime, &world, "0").await.unwrap().writer;
         writer.write(Batch { records: &[], position: Some("5"), delivery: &runtime.handle(None) }).await.unwrap();

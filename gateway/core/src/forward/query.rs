@@ -188,7 +188,8 @@ impl<N: Nodes> Forward<N> {
             let encode = |parts: &[PartRead]| {
                 let limit = if asks_for_shares { share_of(paging.limit, parts) } else { paging.limit };
                 least_limit.fetch_min(limit, atomic::Ordering::Relaxed);
-                let (selection, paging) = (rows.selection(parts), Paging { limit, ..paging.clone() });
+                let selection = rows.selection(parts);
+                let paging = Paging { limit, ..paging.clone() };
                 let request = match rows.includes {
                     None => query::Request::Page { selection, paging },
                     Some(includes) => query::Request::PageWith { selection, paging, includes: includes.clone() },

@@ -173,7 +173,8 @@ fn followed_bytes(stage: &Stage) -> usize {
 
 #[tokio::test(start_paused = true)]
 async fn writes_and_deleted_parents_cause_no_scan() {
-    let (stage, total) = (stocked(5).await, all());
+    let stage = stocked(5).await;
+    let total = all();
     total.follow(&stage).await;
 
     put(&stage, "a/2/1", json!({ "price": 0.1 })).await;
@@ -195,7 +196,8 @@ async fn writes_and_deleted_parents_cause_no_scan() {
 
 #[tokio::test(start_paused = true)]
 async fn frames_get_their_earlier_views_without_a_scan() {
-    let (stage, total) = (stocked(5).await, all());
+    let stage = stocked(5).await;
+    let total = all();
     total.follow(&stage).await;
 
     let mut views = Vec::new();
@@ -210,7 +212,8 @@ async fn frames_get_their_earlier_views_without_a_scan() {
 
 #[tokio::test(start_paused = true)]
 async fn a_queue_that_loses_its_least_value_seldom_scans() {
-    let (stage, total) = (stocked(100).await, all());
+    let stage = stocked(100).await;
+    let total = all();
     total.follow(&stage).await;
 
     let mut scans = 0;
@@ -223,7 +226,8 @@ async fn a_queue_that_loses_its_least_value_seldom_scans() {
 
 #[tokio::test(start_paused = true)]
 async fn a_sum_recovers_from_an_overflow() {
-    let (stage, total) = (stocked(2).await, all());
+    let stage = stocked(2).await;
+    let total = all();
     total.follow(&stage).await;
 
     for (id, price) in [("a/1/0", f64::MAX), ("a/1/1", f64::MAX), ("a/1/0", 0.25), ("a/1/1", 0.5)] {
@@ -236,7 +240,8 @@ async fn a_sum_recovers_from_an_overflow() {
 #[tokio::test(start_paused = true)]
 async fn totals_without_clients_free_their_memory() {
     let stage = stocked(5).await;
-    let (touched, quiet) = (all(), Total::new(&[("price", Operator::Le, json!(2))], &[]));
+    let touched = all();
+    let quiet = Total::new(&[("price", Operator::Le, json!(2))], &[]);
     touched.check(&stage, None).await;
     quiet.follow(&stage).await;
     put(&stage, "a/1/4", json!({ "price": 9 })).await;
@@ -312,7 +317,10 @@ async fn followed_totals_equal_scans_through_random_changes() {
             ),
         ];
 
-        let (mut checks, mut scans, mut earlier, mut _upper) = (0, 0, None, None);
+        let mut checks = 0;
+        let mut scans = 0;
+        let mut earlier = None;
+        let mut _upper = None;
         let mut results = Vec::new();
         for step in 0..150 {
             match step {

@@ -117,7 +117,8 @@ async fn readers_choose_stored_or_upcast_events() {
         }
     }
 
-    let (path, accept) = (format!("{COUNTER}/events"), [("accept", "text/event-stream")]);
+    let path = format!("{COUNTER}/events");
+    let accept = [("accept", "text/event-stream")];
     let stream = cluster.gateway().await.begin("GET", &path, &accept, "").await.unwrap();
     let (mut body, mut text) = (stream.into_body(), String::new());
     while !text.contains("berth-deleted") {

@@ -209,7 +209,8 @@ async fn only_earlier_timers_are_missed(data: &Data) {
     let (earlier, later) = (Registry::new().add(kinds::Moved::<2199>), Registry::new().add(kinds::Moved::<2201>));
     expect(&arguments, earlier.unwrap(), Verdict::Failed, &[&["timer would be missed", "(reminder/set)"]]).await;
     expect(&arguments, later.unwrap(), Verdict::Passed, &[&["note", "the timer moves (reminder/set)"]]).await;
-    let (past, never) = (Registry::new().add(kinds::Moved::<1981>), Registry::new().add(kinds::Moved::<0>));
+    let past = Registry::new().add(kinds::Moved::<1981>);
+    let never = Registry::new().add(kinds::Moved::<0>);
     for (kinds, fate) in [(past.unwrap(), "future rings at once"), (never.unwrap(), "future is dropped")] {
         let line: &[&str] = &["review  1 entity", fate, "--accept reminder/timers (reminder/set)"];
         expect(&arguments, kinds.clone(), Verdict::Failed, &[line]).await;

@@ -21,7 +21,8 @@ async fn a_list_of_own_sites_proves_a_rule() {
     let cluster = with_callers(nodes, [ApiKey { claims, ..key("manager", &["use"]) }]).start().await;
     let proposal = Proposal { modules: [("meter.js".to_owned(), SOURCE.to_owned())].into(), ..Proposal::default() };
     cluster.gateways[0].deploy(proposal).await.unwrap();
-    let (server, manager) = (Caller(&cluster, "server"), Caller(&cluster, "manager"));
+    let server = Caller(&cluster, "server");
+    let manager = Caller(&cluster, "manager");
     cluster.until("queries work", async || server.status("GET meter?order=phase").await == 200).await;
     for site in ["north", "other", "south"] {
         server.run(&format!("meter/{site}/set"), json!({ "site": site, "phase": "idle" })).await;

@@ -132,7 +132,8 @@ async fn no_connection_fails_at_half_of_the_capacity() {
 async fn an_endless_flood_leaves_half_of_the_capacity() {
     const MEASURED: Duration = Duration::from_secs(5);
     for connections in [2, 12] {
-        let (seams, queue) = (Seams::simulated(1), saturated(16_384));
+        let seams = Seams::simulated(1);
+        let queue = saturated(16_384);
         let port = Gateway::start(&seams, queue.clone()).await;
         let from = seams.clock.now() + MEASURED;
         let goes_on = || seams.clock.now() < from + MEASURED;

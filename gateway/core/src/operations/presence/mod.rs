@@ -123,7 +123,8 @@ impl<N: Nodes> Presences<N> {
         let shared = Arc::new(Shared::new(Source(self.forward.seams.random.next_u64())));
         let (rooms, polls) = (self.rooms.clone(), self.polls.clone());
         let (forward, seams) = (self.forward.clone(), self.forward.seams.clone());
-        let (key, access) = (key.clone(), self.watches.clone());
+        let key = key.clone();
+        let access = self.watches.clone();
         self.forward
             .seams
             .spawner

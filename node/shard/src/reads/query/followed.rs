@@ -198,7 +198,8 @@ impl Turn<'_> {
         let Some(revisions) = revisions(&self.total.log, at, view, scan)? else { return Ok(None) };
 
         // Additions come first, so that a value which merely changes exhausts no extreme.
-        let (mut existing, mut removed) = (Existing::new(view), Vec::new());
+        let mut existing = Existing::new(view);
+        let mut removed = Vec::new();
         for (key, Revision { old, new }) in &revisions {
             let was_excluded = tally.end_exclusion(key);
             removed.extend(old.as_ref().filter(|_| !was_excluded).map(|old| (key, old)));
@@ -259,7 +260,8 @@ fn revisions(log: &Log, at: LogIndex, view: &View, scan: &Scan) -> Result<Option
         differences.reverse();
     }
 
-    let (mut revisions, mut ancestors) = (BTreeMap::new(), Vec::new());
+    let mut revisions = BTreeMap::new();
+    let mut ancestors = Vec::new();
     for difference in differences {
         match difference {
             Difference::Row { key, old, new } => {

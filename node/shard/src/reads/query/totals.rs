@@ -177,7 +177,8 @@ impl Run<'_> {
     /// Answers a live total. `turn` is set if the shard follows it already.
     fn follow(&mut self, name: &Name, turn: Option<Turn<'_>>) -> Result<Groups, Error> {
         let reader = self.states.reader;
-        let (shard, followed) = (&*reader.shard, &reader.shard.reads.followed);
+        let shard = &*reader.shard;
+        let followed = &reader.shard.reads.followed;
         // The log says nothing about this ancestor, so a tally is kept only for views that have it.
         if !self.scan.has_ancestor(&mut Existing::new(self.view))? {
             return Ok(Groups::new());
@@ -210,7 +211,8 @@ impl Run<'_> {
         let rows_before = budget.rows;
 
         for range in view.index_ranges(scan.hash) {
-            let (keys, mut failure) = ((&*scan.filter.from, &*scan.filter.to), None);
+            let keys = (&*scan.filter.from, &*scan.filter.to);
+            let mut failure = None;
             scan.visit((*view, &mut *states), range, keys, Direction::Ascending, |key, _, visited, rows| {
                 let counted = match visited {
                     Visited::Match(row) => budget.count_rows(rows).and_then(|()| tally.add(row)),

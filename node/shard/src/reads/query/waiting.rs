@@ -25,7 +25,8 @@ impl Query {
     }
 
     fn has_complete_index(&self, source: &Source) -> bool {
-        let (plan, machine) = (&self.plan, source.reader.shard.machine());
+        let plan = &self.plan;
+        let machine = source.reader.shard.machine();
         let is_complete =
             |scan: &Scan| machine.derived.index_status(&plan.kind, scan.hash).is_some_and(|status| status.is_complete);
         if source.migrating.is_some() { plan.kept_scans().any(is_complete) } else { plan.scans.iter().any(is_complete) }

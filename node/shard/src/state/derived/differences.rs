@@ -132,7 +132,8 @@ impl Differences {
 
         // By index and own key, because a row that moves to another range after a split is still the same.
         let name = |key: &Bytes| (key.slice(..ALL_RANGES_PREFIX_BYTES), key.slice(INDEX_PREFIX_BYTES..));
-        let (absent, mut rows) = (Bytes::new(), BTreeMap::new());
+        let absent = Bytes::new();
+        let mut rows = BTreeMap::new();
         for key in old.into_iter().flat_map(IndexKeys::iter).filter(|key| self.is_followed(key)) {
             rows.insert(name(&key), (self.before.get(&key), &absent));
         }

@@ -346,7 +346,8 @@ impl Maintained {
                     false => indexes.declared.rows(key.id(), change.version, updated::after_event(first), state),
                 };
                 let same_carried = carried_before.get(key).map(|before| indexes.same_carried(before, &rows));
-                let (old, written) = (resident.index_keys.as_ref(), self.unwritten.len());
+                let old = resident.index_keys.as_ref();
+                let written = self.unwritten.len();
                 let keys = indexes.replace(key, old, rows, range, &mut self.unwritten);
                 self.differences.note_rows(Some(index), old, &self.unwritten[written..]);
                 if self.recent.has_readers(key) {

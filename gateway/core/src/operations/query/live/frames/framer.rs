@@ -258,7 +258,8 @@ impl<N: Nodes> Framer<N> {
 
     /// Finds or begins a reading that holds in `view`, which is the family's newest. A new one is added to `all`.
     fn reading_for(&self, watch: &Watch, view: View, all: &mut Vec<Weak<Reading>>) -> Arc<Reading> {
-        let (seat, mut own) = (watch.seat(), watch.reading.lock());
+        let seat = watch.seat();
+        let mut own = watch.reading.lock();
         let found = [watch.topic.latest(), own.clone()].into_iter().flatten().find(|it| it.holds(view.poll, seat));
         let reading = found.unwrap_or_else(|| {
             let reading = watch.topic.read(&self.live, &self.following.family, view);
