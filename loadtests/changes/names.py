@@ -143,7 +143,8 @@ class Course:
             # The migration itself decides what becomes of an enum value.
             assert self.release != "renamed" and self.is_named(kind, "stateVersion" if sort == "enum-value" else place.name)
         elif kind == "rust-kept":
-            assert self.world.history(kind, sort)[0]["data"] == {place.member: value}
+            stored = self.world.get(f"/v1/entities/{kind}/{sort}/events?upcast=false")["events"]
+            assert stored[0]["data"] == {place.member: value}
         elif self.release != "retired":
             until(f"{kind}/{sort} is named", lambda: any(f"{kind}/{sort}" in text and place.name in text for text in self.world.unread()))
 
