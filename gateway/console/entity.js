@@ -59,8 +59,6 @@ function follow({ root, signal, access }, entity, title) {
   let error;
   let isConnected = true;
   let frame = 0;
-  /** The version of the latest tombstone that is known to be an erasure. */
-  let erasedAt = 0;
   /** @type {import("./poll.js").Loaded<import("./pending.js").Agenda>} */
   let agenda = {};
   /** @type {Subject} */
@@ -68,6 +66,7 @@ function follow({ root, signal, access }, entity, title) {
   const [state, timeline] = [stateCard(subject), timelineCard(subject, access)];
   const [command, chain] = [commandCard(subject), chainCard(subject, access)];
   const family = familyCard(subject);
+  const erasure = followErasure(subject);
   const placementLine = followPlacement(key, signal, draw);
 
   function cards() {
@@ -80,12 +79,11 @@ function follow({ root, signal, access }, entity, title) {
     frame ||= requestAnimationFrame(() => {
       frame = 0;
       const { head } = subject;
-      const isErased = erasedAt > 0 && head?.version === erasedAt;
       const removals =
         head &&
         numberParam("chain") === null &&
-        removalButtons(entity, { ...head, isErased }, agenda.data?.may, family.mayHaveChildren());
-      const status = head && !error && [badges(head, isErased, isConnected), removals];
+        removalButtons(entity, { ...head, isErased: erasure.isLast() }, agenda.data?.may, family.mayHaveChildren());
+      const status = head && !error && [badges(head, erasure.isLast(), isConnected), removals];
       const waiting = isConnected
         ? loading("the entity")
         : empty("No answer yet", "The gateway or the entity's shard is unavailable. The console keeps trying.");
@@ -95,25 +93,15 @@ function follow({ root, signal, access }, entity, title) {
   }
 
   function refresh() {
-    for (const card of [state, timeline, chain]) card.load();
+    for (const card of [state, timeline, chain, erasure]) card.load();
     draw();
   }
 
   /** @param {import("./client/index.js").Update} update */
   function onUpdate(update) {
     [subject.head, error] = [update, undefined];
-    if (!update.exists && update.version > 0) void readTombstone(update.version);
     refresh();
   }
-
-  /** @param {number} version */
-  async function readTombstone(version) {
-    const { data } = await attempt(entity.history({ after: present(version - 1), limit: 1, signal }));
-    if (!Object(data?.events[0]?.data).erased) return;
-    erasedAt = Math.max(erasedAt, version);
-    draw();
-  }
-
   const onStatus = (/** @type {boolean} */ connected) => {
     isConnected = connected;
     draw();
@@ -131,6 +119,24 @@ function follow({ root, signal, access }, entity, title) {
   command.load();
   draw();
   return refresh;
+}
+
+/**
+ * Finds out whether the entity's last event is an erasure, which a watch does not tell.
+ * @param {Subject} subject
+ */
+function followErasure(subject) {
+  let erasedAt = 0;
+
+  async function load() {
+    const { entity, head, signal, draw } = subject;
+    if (!head || head.exists || head.version === 0) return;
+    const { data } = await attempt(entity.history({ after: present(head.version - 1), limit: 1, signal }));
+    if (Object(data?.events[0]?.data).erased) erasedAt = Math.max(erasedAt, head.version);
+    draw();
+  }
+
+  return { load, isLast: () => erasedAt > 0 && subject.head?.version === erasedAt };
 }
 
 /**

@@ -106,7 +106,8 @@ class Senders(unittest.TestCase):
 
     def test_a_retry_with_a_new_signed_time_counts_once(self):
         described = 'algorithm = "sha512", encoding = "hex", key_encoding = "base64", header = "sig", prefix = "v0="'
-        with self.listening(self.of_settings(f'hmac = {{ {described}, signed = "{{header:time}}.{{body}}" }}, id = "content"', "b2xk\nbmV3")):
+        settings = f'hmac = {{ {described}, signed = "{{header:time}}.{{body}}" }}, id = "content"'
+        with self.listening(self.of_settings(settings, "b2xk\nbmV3")):
             for key, time, body in ((b"old", "1", '{"by":1}'), (b"new", "2", '{"by":1}'), (b"new", "2", '{"by":2}')):
                 signature = "v0=" + hmac.digest(key, f"{time}.{body}".encode(), "sha512").hex()
                 self.assertEqual([self.post(body, {"sig": signature, "time": sent}) for sent in ("0", time)], [401, 204])
