@@ -1,4 +1,4 @@
-# Envoy before two gateways. shared/manual/operate/proxies.md says why each line is there.
+# Envoy before two gateways. shared/manual/operate/proxies.md has the requirements.
 static_resources:
   listeners:
     - name: public

@@ -1,4 +1,4 @@
-# Traefik before two gateways. shared/manual/operate/proxies.md says why each line is there.
+# Traefik before two gateways. shared/manual/operate/proxies.md has the requirements.
 global:
   checkNewVersion: false
 
