@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use berth_types::key::parent_kind;
+
 use super::{Attempt, BATCH_TIME_MAX, Cause};
 
 /// Entities are counted in periods of this length, and the last two are reported.
@@ -49,10 +51,16 @@ pub(super) struct Usage {
     entities: [HashMap<u64, BusyEntity>; 2],
     /// The estimate for an action of an entity, if it is slow.
     slow_entities: HashMap<u64, Duration>,
-    /// The last two times of an action among the entities that were not known to be slow. One large entity thus says nothing
-    /// about the others of its kind.
-    actions: HashMap<u64, [Duration; 2]>,
+    /// The last two times of an action among a family's entities that were not known to be slow, if either was slow.
+    slow_families: HashMap<u64, LastTimes>,
+    /// The last two times of an action among the entities and families that are in neither table. One large entity thus
+    /// says nothing about the others of its kind, and one tenant nothing about other tenants.
+    actions: HashMap<u64, LastTimes>,
 }
+
+/// The processor times of two runs, the later one first.
+#[derive(Clone, Copy, Debug, Default)]
+struct LastTimes([Duration; 2]);
 
 impl Usage {
     pub(super) fn charge(&mut self, attempt: Attempt<'_>, processor_time: Duration, time_micros: u64) {
@@ -70,7 +78,11 @@ impl Usage {
     pub(super) fn slow_estimate(&self, attempt: Attempt<'_>) -> Option<Duration> {
         let has_any = !self.slow_entities.is_empty();
         let own = has_any.then(|| self.slow_entities.get(&entity_action(attempt)).copied()).flatten();
-        let usual = || self.actions.get(&action(attempt)).map(|[last, before]| *last.min(before));
+        let usual = || {
+            let of_family = family_action(attempt).and_then(|key| self.slow_families.get(&key));
+            let of_kind = self.actions.get(&action(attempt));
+            of_family.into_iter().chain(of_kind).map(|times| times.shorter()).max()
+        };
         own.or_else(usual).filter(|estimate| *estimate >= BATCH_TIME_MAX)
     }
 
@@ -127,14 +139,42 @@ impl Usage {
         let key = entity_action(attempt);
         let known = self.slow_entities.remove(&key);
         if known.is_none() {
-            let times = with_room(&mut self.actions).entry(action(attempt)).or_default();
-            *times = [spent, times[0]];
+            self.update_shared_estimates(attempt, spent);
         }
         // It falls slowly, so that one quick run between slow ones changes little.
         let estimate = spent.max(known.unwrap_or_default() / 2);
         if estimate >= BATCH_TIME_MAX {
             with_room(&mut self.slow_entities).insert(key, estimate);
         }
+    }
+
+    /// Counts the run of an entity that was not known to be slow.
+    fn update_shared_estimates(&mut self, attempt: Attempt<'_>, spent: Duration) {
+        let family = family_action(attempt);
+        let known = family.and_then(|key| self.slow_families.remove(&key));
+        if known.is_none() {
+            let times = with_room(&mut self.actions).entry(action(attempt)).or_default();
+            *times = times.after(spent);
+        }
+
+        let times = known.unwrap_or_default().after(spent);
+        if let Some(key) = family.filter(|_| times.longer() >= BATCH_TIME_MAX) {
+            with_room(&mut self.slow_families).insert(key, times);
+        }
+    }
+}
+
+impl LastTimes {
+    fn after(self, spent: Duration) -> Self {
+        Self([spent, self.0[0]])
+    }
+
+    fn shorter(self) -> Duration {
+        self.0[0].min(self.0[1])
+    }
+
+    fn longer(self) -> Duration {
+        self.0[0].max(self.0[1])
     }
 }
 
@@ -158,6 +198,12 @@ fn with_room<T>(estimates: &mut HashMap<u64, T>) -> &mut HashMap<u64, T> {
 
 fn action(Attempt { code, kind, action, .. }: Attempt<'_>) -> u64 {
     hash(code as u64, [kind, action])
+}
+
+/// `None` for a kind without a parent, which has only one entity in each family.
+fn family_action(Attempt { code, kind, id, action }: Attempt<'_>) -> Option<u64> {
+    let (root, _) = parent_kind(kind).and_then(|_| id.split_once('/'))?;
+    Some(hash(code as u64, [kind, root, action]))
 }
 
 fn entity_action(Attempt { code, kind, id, action }: Attempt<'_>) -> u64 {
@@ -193,6 +239,47 @@ mod tests {
         assert_eq!(usage.slow_estimate(attempt("large")), Some(SLOW / 2));
         (0..4).for_each(|_| usage.charge(attempt("large"), QUICK, 0));
         assert_eq!(usage.slow_estimate(attempt("large")), None);
+    }
+
+    fn child(id: &str) -> Attempt<'_> {
+        Attempt { kind: "org.board", ..attempt(id) }
+    }
+
+    #[test]
+    fn new_ids_of_slow_tenants_leave_others_quick() {
+        let mut usage = Usage::default();
+        usage.charge(child("a/first"), SLOW, 0);
+        assert_eq!(usage.slow_estimate(child("a/new")), None, "one slow entity");
+        usage.charge(child("a/second"), SLOW, 0);
+        assert_eq!(usage.slow_estimate(child("a/new")), Some(SLOW));
+        assert_eq!(usage.slow_estimate(child("healthy/new")), None, "one slow tenant");
+
+        usage.charge(child("b/first"), SLOW, 0);
+        assert_eq!(usage.slow_estimate(child("healthy/new")), Some(SLOW), "two tenants in a row were slow");
+        usage.charge(child("healthy/first"), QUICK, 0);
+
+        for number in 0..5 {
+            usage.charge(child(&format!("a/{number}")), SLOW, 0);
+            usage.charge(child(&format!("b/{number}")), SLOW, 0);
+            assert_eq!(usage.slow_estimate(child("healthy/new")), None);
+
+            usage.charge(child(&format!("healthy/{number}")), QUICK, 0);
+            assert_eq!(["a/new", "b/new"].map(|id| usage.slow_estimate(child(id))), [Some(SLOW); 2]);
+        }
+    }
+
+    #[test]
+    fn a_tenant_recovers_with_a_quick_run() {
+        let mut usage = Usage::default();
+        usage.charge(child("a/1"), SLOW, 0);
+        usage.charge(child("a/2"), SLOW, 0);
+
+        usage.charge(child("a/3"), QUICK, 0);
+        assert_eq!(usage.slow_estimate(child("a/new")), None);
+        assert_eq!(usage.slow_estimate(child("a/1")), Some(SLOW));
+
+        usage.charge(child("a/4"), QUICK, 0);
+        assert!(usage.slow_families.is_empty());
     }
 
     #[test]
