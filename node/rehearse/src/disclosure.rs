@@ -18,6 +18,7 @@ use crate::variation::Variation;
 use crate::view::View;
 
 const MEMBERS: &str = "members/";
+const KEPT_SUMS: &str = "kept-sums/";
 
 /// The sorted values of a state, by their pointers with `*` for keys and positions.
 type Places = BTreeMap<String, Vec<String>>;
@@ -41,10 +42,12 @@ impl Conversion<'_> {
         let mut found = BTreeMap::new();
 
         for field in after.member_fields().intersection(&before.member_fields()) {
-            if let Some(member) =
-                principals_at(new, field).difference(&principals_at(old, before.stored_name(field))).next()
-            {
+            let (former, present) = (principals_at(old, before.stored_name(field)), principals_at(new, field));
+            if let Some(member) = present.difference(&former).next() {
                 found.insert(format!("{MEMBERS}{field}"), (*member).to_owned());
+            }
+            if let Some(member) = former.difference(&present).next().filter(|_| after.shows_sums_by(field)) {
+                found.insert(format!("{KEPT_SUMS}{field}"), (*member).to_owned());
             }
         }
 
@@ -66,6 +69,9 @@ impl Conversion<'_> {
     pub fn text_of(subject: &str) -> String {
         if let Some(field) = subject.strip_prefix(MEMBERS) {
             return format!("further users would be in {field:?}, and get its rights");
+        }
+        if let Some(field) = subject.strip_prefix(KEPT_SUMS) {
+            return format!("the sums of past events would stay with the users who leave {field:?}, as after a sale");
         }
         let within = subject.strip_prefix("state/").or_else(|| Some(subject.split_once("/state/")?.1));
         let place = within.map_or_else(|| "the state".to_owned(), |within| format!("/{within}"));

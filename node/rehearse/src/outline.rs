@@ -171,6 +171,14 @@ impl Outline {
         self.rules.contains_key("read")
     }
 
+    /// True if a rule for reading names this field, and end users can read a roll-up that groups by it.
+    pub(crate) fn shows_sums_by(&self, field: &str) -> bool {
+        let mut conditions = self.rules.get("read").into_iter().flatten().flat_map(|users| users.split('&'));
+        let shown = self.rollups.values().filter(|rollup| rollup.is_shown).filter_map(|it| it.definition.as_ref());
+        conditions.any(|condition| own_field(condition) == Some(field))
+            && shown.flat_map(|rollup| &rollup.group_by).any(|own| own == field)
+    }
+
     /// The fields of the state whose principals have some right.
     pub(crate) fn member_fields(&self) -> BTreeSet<&str> {
         let own = self.rules.values().flatten().flat_map(|users| users.split('&')).filter_map(own_field);

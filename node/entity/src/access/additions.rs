@@ -12,7 +12,7 @@ use berth_types::access::{Additions, User};
 use berth_types::event::{EventBody, SUMMARY};
 use berth_types::key::EntityKey;
 
-use super::{Access, Audience, Names, Shown};
+use super::{Access, Audience, Former, Names, Shown};
 use crate::allow::Who;
 
 /// Limit on the combinations of rules and state versions that one kind keeps prepared. A full cache is emptied.
@@ -31,6 +31,7 @@ pub struct Addition {
 pub(crate) struct Earlier {
     pub(crate) shown: BTreeMap<u32, Names>,
     pub(crate) added: BTreeMap<u32, Vec<(Who, Names)>>,
+    pub(crate) declared: BTreeMap<u32, Former>,
 }
 
 /// The additions of one kind. It is empty for a kind without any.
@@ -162,7 +163,7 @@ impl AddingRules {
 
     /// The names that an earlier state version has shown to a user who has these additions today. Its own rules cannot be judged
     /// any more, so one of them counts only if a rule of today has the same conditions.
-    fn names_at(&self, additions: Additions, version: u32) -> Names {
+    pub(super) fn names_at(&self, additions: Additions, version: u32) -> Names {
         let Some((_, shown)) = self.earlier.shown.range(..=version).next_back() else { return Names::default() };
         let added = self.earlier.added.range(..=version).next_back().into_iter().flat_map(|(_, rules)| rules);
         let holding = added.filter(|(who, _)| self.among(additions).any(|addition| addition.who == *who));

@@ -3,6 +3,7 @@
 
 mod calendar;
 mod checks;
+mod origin;
 mod selection;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,7 @@ use berth_types::rollup::{Definition, Last, Measure, Period, Skip, Slot, Sums, U
 
 pub use calendar::Calendar;
 pub use checks::Error;
+pub use origin::Origin;
 pub use selection::Selection;
 
 use crate::access::members;
@@ -70,7 +72,7 @@ impl Declared {
         self.paths.children().next().is_some()
     }
 
-    /// The group of an entity. `None` if that needs a state which is missing, or cannot be read.
+    /// The values of an entity's group. `None` if that needs a state which is missing, or cannot be read.
     pub fn group(&self, kind: &dyn Kind, id: &str, state: Option<&State>) -> Option<Bytes> {
         let mut fields = Fields::new(self.group_by.len());
         if self.reads_state() {
@@ -100,20 +102,28 @@ impl Declared {
         chosen.copied().collect::<Vec<u8>>().into()
     }
 
-    /// True if a [lacking](Self::lacking_in) field has a text in the group that occurs nowhere in the past state, given as JSON.
-    /// A renamed field keeps its value. Any other text may name a new owner, whom a rule lets read now or later.
-    pub fn has_new_text(group: &[u8], lacking: &[bool], past: &[u8]) -> bool {
+    /// For each grouping field, whether it is [lacking](Self::lacking_in), and has a text that occurs nowhere in the past state.
+    pub fn new_texts(values: &[u8], lacking: &[bool], past: &[u8]) -> Vec<bool> {
         let past = String::from_utf8_lossy(past);
-        let supplied = index::Value::elements(group).zip(lacking).filter(|(_, is_lacking)| **is_lacking);
-        let mut texts = supplied.filter_map(|(value, _)| index::Value::from_bytes(value)?.whole_text());
-        texts.any(|text| !text.is_empty() && !past.contains(&Value::from(text).to_string()))
+        let is_new = |value: &[u8]| {
+            let text = index::Value::from_bytes(value).and_then(|value| value.whole_text());
+            text.is_some_and(|text| !text.is_empty() && !past.contains(&Value::from(text).to_string()))
+        };
+        index::Value::elements(values).zip(lacking).map(|(value, is_lacking)| *is_lacking && is_new(value)).collect()
+    }
+
+    /// Divides a stored group into its values and its origin.
+    pub fn split<'a>(&self, group: &'a [u8]) -> (&'a [u8], Option<Origin>) {
+        let length = index::Value::elements(group).take(self.group_by.len()).map(<[u8]>::len).sum();
+        let (values, origin) = group.split_at(length);
+        (values, Origin::read(origin))
     }
 
     /// The fields for which the group has a text, each with that text.
-    pub fn texts_in(&self, group: &[u8]) -> Vec<(&str, String)> {
+    pub fn texts_in(&self, group: &[u8]) -> Vec<(String, String)> {
         let values = self.definition.group_by.iter().zip(index::Value::elements(group));
         let texts =
-            values.filter_map(|(field, value)| Some((field.as_str(), index::Value::from_bytes(value)?.whole_text()?)));
+            values.filter_map(|(field, value)| Some((field.clone(), index::Value::from_bytes(value)?.whole_text()?)));
         texts.collect()
     }
 

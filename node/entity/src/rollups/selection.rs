@@ -110,7 +110,7 @@ impl Selection {
 
     /// Adds the sums of a group to the series, if the read wants that group.
     pub fn add(&self, series: &mut Series, group: &[u8], slot: Slot, sums: &Sums) {
-        let values: Vec<&[u8]> = Value::elements(group).collect();
+        let values: Vec<&[u8]> = Value::elements(group).take(self.wanted.len()).collect();
         let is_wanted = self.wanted.iter().enumerate().all(|(place, (_, wanted))| {
             wanted.as_ref().is_none_or(|wanted| wanted.iter().any(|it| values.get(place) == Some(&it.as_bytes())))
         });

@@ -16,7 +16,7 @@ use super::{
     Change, Code, Deployment, Failure, Host, Modules, Origins, Place, RUNTIME, Terms, changes, interned, libraries,
     short_hash,
 };
-use crate::access::{Earlier, Names, ancestor_field, shown_path};
+use crate::access::{Earlier, Former, Names, ancestor_field, shown_path};
 use crate::{Allow, Registry, Retention, Start, Unique, Who, violations};
 
 /// Limit on the kinds of a deployment.
@@ -105,6 +105,9 @@ pub struct Definition {
     /// Likewise for the additions of the rules for reading. Versions before the first entry have none.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) added_earlier: BTreeMap<u32, Vec<(Callers, Names)>>,
+    /// Likewise for what decides on the sums of roll-ups. Release 0.7.0 wrote none.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) declared_earlier: BTreeMap<u32, Former>,
     /// A hash of the source of the function `migrate`. Release 0.2.0 wrote none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) migrate_hash: Option<String>,
@@ -245,6 +248,7 @@ impl Manifest {
             all.extend(followed.map_err(refused)?);
             after.shown_earlier = before.shown_below(after.state_version);
             after.added_earlier = before.added_below(after.state_version);
+            after.declared_earlier = before.declared_below(after.state_version);
             if after.state_version == before.state_version {
                 after.kept_fields.clone_from(&before.kept_fields);
             }
@@ -443,6 +447,21 @@ impl Definition {
         earlier
     }
 
+    /// The `declared_earlier` of the deployment that follows this one.
+    fn declared_below(&self, next_version: u32) -> BTreeMap<u32, Former> {
+        let mut earlier = self.declared_earlier.clone();
+        earlier.retain(|version, _| *version < next_version);
+        let reading = self.access.iter().filter(|rule| matches!(rule, Rule::Read { .. }));
+        let own = Former {
+            events: self.events.keys().chain(self.lineage.former_events.keys()).cloned().collect(),
+            readers: reading.flat_map(|rule| rule.callers().fields()).cloned().collect(),
+        };
+        if next_version > self.state_version && earlier.values().next_back() != Some(&own) {
+            earlier.insert(self.state_version, own);
+        }
+        earlier
+    }
+
     /// True if a rule for reading shows further fields or events.
     pub fn has_additions(&self) -> bool {
         self.additions().next().is_some()
@@ -459,7 +478,7 @@ impl Definition {
         let added = self.added_earlier.iter().map(|(version, rules)| {
             (*version, rules.iter().map(|(callers, names)| (callers.who(), names.clone())).collect())
         });
-        Earlier { shown: self.shown_earlier.clone(), added: added.collect() }
+        Earlier { shown: self.shown_earlier.clone(), added: added.collect(), declared: self.declared_earlier.clone() }
     }
 
     /// The fields of the state that unique values and access rules read.

@@ -6,6 +6,7 @@ use berth_node_entity::script::places::{Path, new_paths, overlap, values_at};
 use berth_node_entity::script::{Change, Definition, Terms};
 use berth_shared::field_path::{FieldPath, Step};
 use berth_shared::key::root_kind;
+use berth_shared::rollup;
 use berth_shared::schema::{Forms, Schema};
 use serde_json::Value;
 
@@ -88,11 +89,15 @@ pub fn new_access(before: &Registry, after: &Registry, terms: &Terms) -> Vec<Cha
 }
 
 pub(crate) fn between(before: &Outline, after: &Outline) -> Vec<Exposure> {
+    let parts: Vec<_> = View::all(before, after).iter().flat_map(|view| new_parts(view, before)).collect();
+    let gains_readers = further_rules(before, after).iter().any(|(action, _)| *action == "read");
+    let gains_users = |rollup: &rollup::Definition| gains_readers || parts.iter().any(|part| part.is_part_of(rollup));
+
     let mut found = new_rules(before, after);
     found.extend(returning_fields(before, after));
-    let lost = protections::lost(before, after).into_iter().chain(rollups::changes(before, after));
+    let lost = protections::lost(before, after).into_iter().chain(rollups::changes(before, after, gains_users));
     found.extend(lost.map(|(name, text)| Exposure { name, text, subject: Subject::All, reach: Reach::Stored }));
-    found.extend(View::all(before, after).iter().flat_map(|view| new_parts(view, before)));
+    found.extend(parts);
 
     // Replies are not filtered. If nobody could run a command before, the new rule is the finding.
     if [before, after].iter().all(|outline| names(&outline.shown["commands"]).next().is_some()) {
@@ -173,6 +178,15 @@ impl Exposure {
         }
     }
 
+    /// True if it shows a whole event that the roll-up counts, or one of its grouping fields.
+    fn is_part_of(&self, rollup: &rollup::Definition) -> bool {
+        match &self.subject {
+            Subject::State(path) => rollup.group_by.iter().any(|field| overlap(&path_of(field), path)),
+            Subject::Event(event, path) => path.is_empty() && rollup.events.contains(event),
+            Subject::All | Subject::Future => false,
+        }
+    }
+
     /// The files of a rollback have served before, so they may have stored all that they declare.
     fn reaches_stored_data(&self, before: &Outline, after: &Outline, is_rollback: bool) -> bool {
         let script = before.script.as_ref();
@@ -229,7 +243,7 @@ fn new_rules(before: &Outline, after: &Outline) -> Vec<Exposure> {
         let creates = users.split('&').any(|condition| condition == "new");
         let subject = match users.split('&').find_map(own_field) {
             _ if creates => Subject::Future,
-            Some(field) => Subject::State(FieldPath::parse(field).steps().map(name_of).collect()),
+            Some(field) => Subject::State(path_of(field)),
             None => Subject::All,
         };
         let (who, verb) = (who_of(users), verb_of(action));
@@ -248,6 +262,10 @@ fn new_rules(before: &Outline, after: &Outline) -> Vec<Exposure> {
         found.push(Exposure { name: format!("{action}/{users}"), text, subject, reach });
     }
     found
+}
+
+fn path_of(field: &str) -> Path {
+    FieldPath::parse(field).steps().map(name_of).collect()
 }
 
 /// True if the rule `old` allows all that `new` does. A further condition narrows a rule, with two exceptions: `new` lets it create

@@ -5,8 +5,13 @@ use berth_shared::schema::Schema;
 
 use crate::outline::{Outline, RollupOutline};
 
-/// Each change with its subject for `--accept`, and its sentence.
-pub(super) fn changes(before: &Outline, after: &Outline) -> Vec<(String, String)> {
+/// Each change with its subject for `--accept`, and its sentence. `gains_users` tells whether the release gives further users
+/// the entities, events or grouping fields of a roll-up.
+pub(super) fn changes(
+    before: &Outline,
+    after: &Outline,
+    gains_users: impl Fn(&Definition) -> bool,
+) -> Vec<(String, String)> {
     let mut found = Vec::new();
     for (name, old) in &before.rollups {
         let text = match after.rollups.get(name) {
@@ -38,13 +43,17 @@ pub(super) fn changes(before: &Outline, after: &Outline) -> Vec<(String, String)
     // Sums outlive their events and their entities, and their groups show past values.
     for (name, new) in after.rollups.iter().filter(|(_, new)| new.is_shown) {
         let text = match before.rollups.get(name).filter(|old| old.is_shown && old.id == new.id) {
+            Some(_) if new.definition.as_ref().is_some_and(&gains_users) => format!(
+                "further end users could see the roll-up {name:?}, with the sums of deleted entities and the past values of its \
+                 grouping fields. A rule on such a field also opens the sums of their time to those whom it no longer names"
+            ),
             Some(old) if keeps_longer(new, old) => {
                 format!("end users would see the sums of the roll-up {name:?} for longer")
             }
             Some(_) => continue,
             None => format!(
                 "end users would newly see the roll-up {name:?}, with the sums of deleted entities and the past values of its \
-                 grouping fields"
+                 grouping fields. A rule on such a field also opens the sums of their time to those whom it no longer names"
             ),
         };
         found.push((format!("shown-sums/{name}"), text));
@@ -82,7 +91,7 @@ fn omissions(before: &Outline, after: &Outline, old: &Definition, new: &Definiti
             let is_known = old.group_by.contains(field) && before.state_version == after.state_version;
             if !is_known {
                 found.push(format!(
-                    "events from before the state had {field:?}, unless a function `migrate` supplies it with a value that the state had"
+                    "events from before the state had {field:?}, unless a function `migrate` supplies it"
                 ));
             }
         }

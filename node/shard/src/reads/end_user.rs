@@ -219,20 +219,21 @@ impl EndUser {
             return Ok(self.access.check_rollup(additions, rollup));
         }
 
-        let registry = reader.shard.newest_registry();
-        self.take_rules(&registry, plan.kind);
-        let ancestor = ancestor_of(plan.kind, &plan.selection.fixed());
-        let mut grounds = Grounds::default();
-        if let Some(key) = ancestor {
-            let present = reader.present(&key, Consistency::Linearizable, Duration::ZERO).await?;
-            grounds = self.grounds_below(reader, &registry, &key, present);
-        }
-
+        let grounds = self.grounds_of_groups(reader, plan).await?;
         let verdict = plan.selection.alternatives().iter().try_for_each(|fixed| {
             let fixed: Vec<_> = fixed.iter().map(|(field, text)| (field.as_str(), text.as_str())).collect();
             self.access.check_rollup_in(self.user(), &Range { fixed: &fixed, ancestors: &grounds.ancestors }, rollup)
         });
         grounds.unless(verdict.is_ok()).map(|_| verdict)
+    }
+
+    /// Takes the present rules, and returns the states that they name of the ancestors which a read of groups selects.
+    pub(super) async fn grounds_of_groups(&mut self, reader: &Reader, plan: &Plan) -> Result<Grounds, Error> {
+        let registry = reader.shard.newest_registry();
+        self.take_rules(&registry, plan.kind);
+        let Some(key) = ancestor_of(plan.kind, &plan.selection.fixed()) else { return Ok(Grounds::default()) };
+        let present = reader.present(&key, Consistency::Linearizable, Duration::ZERO).await?;
+        Ok(self.grounds_below(reader, &registry, &key, present))
     }
 
     /// The states that the rules for reading name, of the ancestor `key` and those above it. The rules must be those of `registry`.

@@ -326,10 +326,102 @@ async fn a_renaming_hands_over_no_sums() {
     let sale = edited(renaming(1, "site", "place"), "place: it.site", r#"place: "north""#);
     deploy_with_consent(&cluster, edited(sale.clone(), r#"in: "place""#, r#"value: "admin""#)).await;
     Caller(&cluster, "server").run("meter/sold/report", json!({ "wh": 100 })).await;
-    assert_eq!(sum(&cluster, "server", "meter/energy", "&where=place:eq:north").await, Ok(101));
+    assert_eq!(sum(&cluster, "server", "meter/energy", "&where=place:eq:north").await, Ok(111));
 
     deploy_with_consent(&cluster, sale).await;
     assert_eq!(sum(&cluster, "manager", "meter/energy", "&where=place:eq:north").await, Ok(101));
+    assert_eq!(sum(&cluster, "manager", "meter/energy", "&id=sold").await, Ok(100));
+    assert_eq!(sum(&cluster, "manager", "meter/energy", "&id=kept").await, Ok(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn earlier_versions_give_only_what_they_have_shown() {
+    let rollups = format!(r#"{ENERGY}, {{ ...{ENERGY}, name: "all", groupBy: [] }}"#);
+    let version = |number: u32, members: &str| {
+        let members = format!(r#"name: "meter", stateVersion: {number}, migrate: (it) => it, {members}"#);
+        edited(release(&rollups), r#"name: "meter","#, &members)
+    };
+    let other_rule = edited(version(1, ""), r#"in: "site""#, r#"value: "admin""#);
+
+    // Each case has the release that writes the first reading, one that may follow it, and what the manager and the moderator get.
+    for (first, between, of_manager, of_moderator, of_all) in [
+        (version(1, ""), None, 11, 11, 11),
+        (version(1, "shownState: [],"), None, 10, 10, 11),
+        (version(1, "shownEvents: [],"), None, 10, 10, 10),
+        (version(1, ""), Some(version(2, "shownState: [],")), 10, 10, 11),
+        (other_rule, None, 10, 11, 11),
+    ] {
+        let cluster = deployed(&rollups).await;
+        deploy_with_consent(&cluster, first).await;
+        report(&cluster, "meter/a", ["north", ""], 1).await;
+        for proposal in between.into_iter().chain([version(3, "")]) {
+            deploy_with_consent(&cluster, proposal).await;
+        }
+        report(&cluster, "meter/b", ["north", ""], 10).await;
+
+        for _ in ["unsaved", "saved"] {
+            for (caller, rollup, parameters, expected) in [
+                ("server", "meter/energy", "&where=site:eq:north", 11),
+                ("manager", "meter/energy", "&where=site:eq:north", of_manager),
+                ("moderator", "meter/energy", "&group=site", of_moderator),
+                ("moderator", "meter/energy", "", of_moderator),
+                ("moderator", "meter/all", "", of_all),
+            ] {
+                assert_eq!(
+                    sum(&cluster, caller, rollup, parameters).await,
+                    Ok(expected),
+                    "{caller}: {rollup} {parameters}"
+                );
+                assert_eq!(
+                    is_complete(&cluster, caller, rollup, parameters).await,
+                    expected == 11,
+                    "{caller}: {rollup}"
+                );
+            }
+            assert_eq!(sum(&cluster, "manager", "meter/energy", "&id=a").await, Ok(of_moderator - 10));
+            let has_all = is_complete(&cluster, "moderator", "meter/energy", "&where=site:eq:guess").await;
+            assert_eq!(has_all, of_moderator == 11, "a guess tells nothing");
+            cluster.pass(35).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_label_from_a_migration_keeps_the_history() {
+    let cluster = deployed(ENERGY).await;
+    report(&cluster, "meter/a", ["north", ""], 1).await;
+
+    let members = r#"name: "meter", stateVersion: 1, migrate: (it) => ({ ...it, tariff: "flat" }),
+        state: t.object({ site: t.string(), code: t.string(), tariff: t.string() }), shownState: ["site", "tariff"],
+        initial: { site: "", code: "", tariff: "" },
+        evolve: { ...meter.evolve, set: (it, data) => ({ ...it, ...data }) },"#;
+    let labelled = release(&ENERGY.replace(r#"["site"]"#, r#"["site", "tariff"]"#));
+    deploy_with_consent(&cluster, edited(labelled, r#"name: "meter","#, members)).await;
+    Caller(&cluster, "server").run("meter/a/report", json!({ "wh": 10 })).await;
+
+    for parameters in ["&where=site:eq:north&where=tariff:eq:flat", "&id=a"] {
+        assert_eq!(sum(&cluster, "manager", "meter/energy", parameters).await, Ok(11), "{parameters}");
+        assert!(is_complete(&cluster, "manager", "meter/energy", parameters).await, "{parameters}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn further_or_former_readers_of_sums_need_consent() {
+    let rollups = format!("{ENERGY}, {OTHERS}");
+    let cluster = deployed(&rollups).await;
+    report(&cluster, "meter/a", ["north", ""], 1).await;
+
+    let rule = r#"allow.read({ claim: "sites", in: "site" })"#;
+    let sale = r#"name: "meter", stateVersion: 1, migrate: (it) => ({ ...it, site: "" }),"#;
+    for (old, new, consent, other) in [
+        (rule, format!(r#"{rule}, allow.read({{ in: "site" }})"#), "shown-sums/energy", "shown-sums/changes"),
+        (rule, format!(r#"{rule}.shows({{ state: ["code"] }})"#), "shown-sums/by-code", "shown-sums/energy"),
+        (r#"name: "meter","#, sale.to_owned(), "kept-sums/site", "shown-sums"),
+    ] {
+        let refusal =
+            format!("{:?}", cluster.gateways[0].deploy(edited(release(&rollups), old, &new)).await.unwrap_err());
+        assert!(refusal.contains(&format!("meter/{consent}")) && !refusal.contains(other), "{refusal}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

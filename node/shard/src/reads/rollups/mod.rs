@@ -3,12 +3,13 @@
 mod stored;
 mod visible;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use berth_node_entity::erased::Kind;
-use berth_node_entity::rollups::{self, Declared, Selection};
+use berth_node_entity::rollups::{self, Declared, Origin, Selection};
 use berth_node_storage::store;
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::Term;
@@ -16,7 +17,7 @@ use berth_shared::key::EntityKey;
 use berth_shared::part::PartId;
 use berth_shared::protocol::message::{Consistency, ReadPosition};
 use berth_shared::protocol::rollup::{Ask, Since};
-use berth_shared::rollup::{Series, Skip, Slot, millis_of};
+use berth_shared::rollup::{Series, Skip, Slot, Sums, millis_of};
 use berth_shared::seam::BootInstant;
 
 use super::end_user::EndUser;
@@ -133,7 +134,7 @@ impl Plan {
         let visible = Box::pin(Visible::of(self, reader)).await.map_err(refusal)?;
         loop {
             let moving = shard.state.rollups.moving.read().await;
-            match self.unsaved(shard, term, asked_micros) {
+            match self.unsaved(shard, term, asked_micros, visible.as_ref()) {
                 Ok(scan) => return shard.scan(move || scan.finish(visible)).await,
                 Err(Obstacle::Unreadable) => return Err(Error::Unreadable),
                 Err(Obstacle::Counting) => drop(moving),
@@ -147,7 +148,13 @@ impl Plan {
     }
 
     /// Begins the series with the unsaved sums, if they have all events up to `asked_micros` that the store lacks.
-    fn unsaved(self: &Arc<Self>, shard: &Shard, term: Term, asked_micros: u64) -> Result<Scan, Obstacle> {
+    fn unsaved(
+        self: &Arc<Self>,
+        shard: &Shard,
+        term: Term,
+        asked_micros: u64,
+        visible: Option<&Visible>,
+    ) -> Result<Scan, Obstacle> {
         let period = self.selection.columns.period;
         let now_millis = millis_of(shard.seams().clock.wall_micros());
         let mut scan = Scan::new(self.clone(), shard);
@@ -182,15 +189,28 @@ impl Plan {
         match &self.entity {
             Some(entity) => scan.unsaved = counter.unsaved(entity).cloned().unwrap_or_default(),
             None => {
+                for (origin, written_micros) in mark.origins.iter().chain(counter.origins.iter()) {
+                    if visible.is_some_and(|visible| !visible.has_origin(origin)) {
+                        scan.hidden.insert(origin);
+                        scan.series.complete_from_micros = scan.series.complete_from_micros.max(written_micros);
+                    }
+                }
                 for range in &scan.ranges {
                     scan.ungrouped.extend(counter.ungrouped.range(range.clone()));
                     for ((slot, group), sums) in counter.groups_in(range.clone()) {
-                        self.selection.add(&mut scan.series, group, *slot, sums);
+                        self.add_group(&mut scan.series, &scan.hidden, group, *slot, sums);
                     }
                 }
             }
         }
         Ok(scan)
+    }
+
+    /// Adds the sums of a group, if the read wants it and its origin is not hidden.
+    fn add_group(&self, series: &mut Series, hidden: &BTreeSet<Origin>, group: &[u8], slot: Slot, sums: &Sums) {
+        if hidden.is_empty() || self.declared.split(group).1.is_none_or(|origin| !hidden.contains(&origin)) {
+            self.selection.add(series, group, slot, sums);
+        }
     }
 }
 

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_node_entity::rollups::Origin;
 use berth_node_storage::store::{Store, Table};
 use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
@@ -26,6 +27,8 @@ pub(super) struct Scan {
     pub(super) ranges: Vec<Range<Slot>>,
     /// Those of them whose groups are missing.
     pub(super) ungrouped: BTreeSet<Slot>,
+    /// For a read of groups, the origins whose sums the end user does not get.
+    pub(super) hidden: BTreeSet<Origin>,
     /// For a read of one entity, its sums that the series does not have yet.
     pub(super) unsaved: Unsaved,
     source: Source,
@@ -47,6 +50,7 @@ impl Scan {
             series: plan.empty_series(),
             ranges: Vec::new(),
             ungrouped: BTreeSet::new(),
+            hidden: BTreeSet::new(),
             unsaved: Unsaved::default(),
             source: Source { plan, store: shard.store().clone(), shard: shard.id(), seams, began },
         }
@@ -69,8 +73,8 @@ impl Scan {
         let is_for_user = source.plan.user.is_some();
         let hidden_until = if is_for_user { source.hidden_until(entity, unsaved)? } else { 0 };
         let mut add = |series: &mut Series, group: &[u8], slot: Slot, own: &EntitySums| {
-            let is_shown = own.first_version > hidden_until
-                && visible.as_mut().is_none_or(|visible| visible.has(&source.plan.declared, group));
+            let is_shown =
+                own.first_version > hidden_until && visible.as_mut().is_none_or(|visible| visible.has_group(group));
             if is_shown {
                 source.plan.selection.add(series, group, slot, &own.sums);
             } else if own.last_version > hidden_until {
@@ -95,17 +99,18 @@ impl Scan {
     }
 
     fn add_groups(&mut self) -> Result<(), Error> {
-        let Self { series, ranges, ungrouped, source, .. } = self;
+        let Self { series, ranges, ungrouped, hidden, source, .. } = self;
         let id = source.plan.declared.id;
-        let selection = &source.plan.selection;
+        let (plan, selection) = (&source.plan, &source.plan.selection);
+        let needs_only_totals = selection.is_total() && hidden.is_empty();
 
         for range in ranges.iter() {
             let period = range.start.period;
-            let head = if selection.is_total() { keys::totals_head(id, period) } else { keys::groups_head(id, period) };
+            let head = if needs_only_totals { keys::totals_head(id, period) } else { keys::groups_head(id, period) };
             source.walk(Walk::new(head, starts(range), selection.prefixes()), series, |series, found| {
                 let slot = Slot { period, start: found.start };
                 if !ungrouped.contains(&slot) {
-                    selection.add(series, &found.rest, slot, &read_sums(&found.row)?);
+                    plan.add_group(series, hidden, &found.rest, slot, &read_sums(&found.row)?);
                 }
                 Some(())
             })?;
@@ -117,7 +122,8 @@ impl Scan {
             }
             let walk = Walk::whole(keys::entities_head(id, slot.period), slot.start..slot.start + 1);
             let walked = source.walk(walk, series, |series, found| {
-                selection.add(series, keys::group_in(&found.rest), *slot, &EntitySums::read(&found.row)?.sums);
+                let own = EntitySums::read(&found.row)?;
+                plan.add_group(series, hidden, keys::group_in(&found.rest), *slot, &own.sums);
                 Some(())
             });
             walked.map_err(|error| if source.is_late() { Error::Regrouping } else { error })?;

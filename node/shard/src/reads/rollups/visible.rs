@@ -1,14 +1,15 @@
-//! The groups whose sums an end user gets of one entity, if its kind hides past states: the present one, and those that the user
-//! could also read as groups. The others would tell past values, and the sums of former owners.
+//! Tells which of the sums that a read finds go to an end user, who has passed the check of the request.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use berth_node_entity::access::Range;
-use berth_node_entity::rollups::Declared;
+use berth_node_entity::rollups::Origin;
 use berth_shared::key::EntityKey;
+use berth_shared::protocol::access::Additions;
 use berth_shared::protocol::message::Consistency;
 use berth_shared::protocol::query::{PARENT, TENANT};
 
@@ -18,57 +19,87 @@ use crate::reads::grounds::Grounds;
 use crate::reads::reader::{Error, Reader};
 
 pub(super) struct Visible {
+    plan: Arc<Plan>,
     user: EndUser,
-    /// The entity's ancestors that a read of groups can name, with their states.
+    /// The ancestors that a read of groups can name, with their states.
     ancestors: Vec<(EntityKey, Bytes)>,
+    /// In a read of one entity, the user's additions for it. `None` if it has changed hands since the user was checked.
+    additions: Option<Additions>,
+    /// The values of that entity's present group.
+    present: Option<Bytes>,
     /// By group. Bounded by the rows that the read finds.
     verdicts: BTreeMap<Bytes, bool>,
 }
 
 impl Visible {
-    /// `None` if the read may have all groups that it finds.
-    pub(super) async fn of(plan: &Plan, reader: &Reader) -> Result<Option<Self>, Error> {
-        let Some(user) = &plan.user else { return Ok(None) };
-        let Some(key) = plan.entity.as_ref().filter(|_| plan.declared.reads_state()) else { return Ok(None) };
+    /// `None` if the caller is no end user.
+    pub(super) async fn of(plan: &Arc<Plan>, reader: &Reader) -> Result<Option<Self>, Error> {
+        let Some(user) = plan.user.clone() else { return Ok(None) };
+        let mut visible = Self {
+            plan: plan.clone(),
+            user,
+            ancestors: Vec::new(),
+            additions: None,
+            present: None,
+            verdicts: BTreeMap::new(),
+        };
+        match &plan.entity {
+            Some(key) => visible.judge_entity(reader, key).await?,
+            None => visible.ancestors = visible.user.grounds_of_groups(reader, plan).await?.ancestors,
+        }
+        Ok(Some(visible))
+    }
 
+    /// For a read of groups. The verdict does not depend on the values in any group, so it tells nothing about hidden ones.
+    pub(super) fn has_origin(&self, origin: Origin) -> bool {
+        self.plan.selection.alternatives().iter().all(|fixed| self.covers(fixed, Some(origin)))
+    }
+
+    /// For a read of one entity. If its kind hides past states, the user gets the present group, and those that it could also read as
+    /// groups. The others would tell past values, and the sums of former owners.
+    pub(super) fn has_group(&mut self, group: &[u8]) -> bool {
+        if let Some(verdict) = self.verdicts.get(group) {
+            return *verdict;
+        }
+
+        let (access, declared) = (&self.user.access, &self.plan.declared);
+        let rollup = &declared.definition;
+        let (values, origin) = declared.split(group);
+        let is_present = self.present.as_deref() == Some(values)
+            && !origin.is_some_and(|origin| access.has_new_readers(rollup, origin));
+        let is_open = access.shows_past() || !declared.reads_state() || is_present;
+        let is_shown = is_open && self.additions.is_some_and(|additions| access.shows_sums(additions, rollup, origin));
+
+        let verdict = is_shown || self.covers(&declared.texts_in(values), origin);
+        self.verdicts.insert(Bytes::copy_from_slice(group), verdict);
+        verdict
+    }
+
+    /// True if a rule gives the user the groups whose fields have these texts.
+    fn covers(&self, texts: &[(String, String)], origin: Option<Origin>) -> bool {
+        let fixed: Vec<(&str, &str)> = texts.iter().map(|(field, text)| (field.as_str(), text.as_str())).collect();
+        let range = Range { fixed: &fixed, ancestors: &self.ancestors };
+        self.user.access.shows_sums_in(self.user.user(), &range, &self.plan.declared.definition, origin)
+    }
+
+    async fn judge_entity(&mut self, reader: &Reader, key: &EntityKey) -> Result<(), Error> {
         let mut present = reader.present(key, Consistency::Linearizable, Duration::ZERO).await?;
         if present.state.as_ref().is_ok_and(|read| reader.awaits_migration(key, read)) {
             Box::pin(reader.after_migration(key)).await?;
             present = reader.present(key, Consistency::Linearizable, Duration::ZERO).await?;
         }
-        let mut user = user.clone();
-        let Grounds { own, mut ancestors, .. } = user.grounds(reader, key, &present);
-        if user.access.shows_past() {
-            return Ok(None);
-        }
+        let Grounds { own, mut ancestors, .. } = self.user.grounds(reader, key, &present);
+        self.additions = self.user.access.judge(self.user.user(), key, own.as_deref(), &ancestors);
 
-        // The entity may have changed hands since the user was checked.
-        let rollup = &plan.declared.definition;
-        let additions = user.access.judge(user.user(), key, own.as_deref(), &ancestors);
-        let is_reader = additions.is_some_and(|additions| user.access.check_rollup(additions, rollup).is_ok());
-        let mut verdicts = BTreeMap::new();
-        if let Some(state) = own.filter(|_| is_reader) {
-            let declared = plan.declared.clone();
-            let entity = key.clone();
-            let group = reader.shard.scan(move || declared.group_of_json(entity.id(), &state)).await;
-            verdicts.extend(group.map(|group| (group, true)));
-        }
-
-        let groups_by = |field: &str| rollup.group_by.iter().any(|own| own == field);
+        let declared = self.plan.declared.clone();
+        let groups_by = |field: &str| declared.definition.group_by.iter().any(|own| own == field);
         ancestors.retain(|(ancestor, _)| groups_by(PARENT) || (groups_by(TENANT) && !ancestor.has_parent()));
-        Ok(Some(Self { user, ancestors, verdicts }))
-    }
+        self.ancestors = ancestors;
 
-    pub(super) fn has(&mut self, declared: &Declared, group: &[u8]) -> bool {
-        if let Some(verdict) = self.verdicts.get(group) {
-            return *verdict;
+        if let Some(state) = own.filter(|_| declared.reads_state()) {
+            let entity = key.clone();
+            self.present = reader.shard.scan(move || declared.group_of_json(entity.id(), &state)).await;
         }
-
-        let texts = declared.texts_in(group);
-        let fixed: Vec<(&str, &str)> = texts.iter().map(|(field, text)| (*field, text.as_str())).collect();
-        let range = Range { fixed: &fixed, ancestors: &self.ancestors };
-        let verdict = self.user.access.check_rollup_in(self.user.user(), &range, &declared.definition).is_ok();
-        self.verdicts.insert(Bytes::copy_from_slice(group), verdict);
-        verdict
+        Ok(())
     }
 }

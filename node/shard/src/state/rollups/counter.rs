@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use berth_node_entity::erased::{Kind, State};
-use berth_node_entity::rollups::Declared;
+use berth_node_entity::rollups::{Declared, Origin};
 use berth_node_storage::record::is_tombstone;
 use berth_node_storage::store::StoredEvent;
 use berth_shared::ids::Version;
@@ -15,6 +15,7 @@ use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::rollup::{Slot, Sums};
 
+use super::origins::Origins;
 use super::unsaved::{Cell, Unsaved};
 
 /// Unsaved sums of this size are saved at once. At twice as much, further events wait in their histories.
@@ -33,6 +34,8 @@ pub(crate) struct Counter {
     pub(crate) ungrouped: BTreeSet<Slot>,
     /// As in the mark, for the events that this owner could not count.
     pub(crate) complete_from_micros: u64,
+    /// As in the mark, for the events that this owner has counted.
+    pub(crate) origins: Origins,
     /// True while sums have left `unsaved`, and are not known to be in the store.
     pub(crate) is_saving: bool,
     /// True if some entity has run out of room since the job has looked.
@@ -89,6 +92,7 @@ impl Counter {
             declared,
             ungrouped,
             complete_from_micros: 0,
+            origins: Origins::default(),
             is_saving: false,
             wants_save: false,
             unsaved: BTreeMap::new(),
@@ -273,8 +277,10 @@ impl Counter {
         events: &[StoredEvent],
         state: Option<&State>,
     ) -> Option<Unsaved> {
-        let needs_group = events.iter().any(|event| self.declared.counts(&event.event_type));
-        let group = if needs_group { self.declared.group(kind, key.id(), state)? } else { Bytes::new() };
+        let group = match events.iter().find(|event| self.declared.counts(&event.event_type)) {
+            Some(event) => Origin::group(Origin::of_event(&event.data), self.declared.group(kind, key.id(), state)?),
+            None => Bytes::new(),
+        };
         let cells = self.unsaved.get(key).map_or(0, |unsaved| unsaved.cells.len());
 
         let mut counted = Unsaved::default();
@@ -295,6 +301,11 @@ impl Counter {
         // Half of its room is used.
         self.wants_save |= unsaved.is_full_with(unsaved.cells.len()) || self.bytes >= SAVE_BYTES;
 
+        for cell in &counted.cells {
+            if let (_, Some(origin)) = self.declared.split(&cell.group) {
+                self.origins.note(origin, cell.own.written_micros);
+            }
+        }
         if let Some(groups) = &mut self.groups {
             add_cells(groups, &counted.cells);
         }

@@ -8,6 +8,8 @@
 //! | `RollupCursor` | id (8), entity |
 //! | `RollupErasure` | entity |
 //!
+//! A group is the values of its fields, and for a script its [origin](berth_node_entity::rollups::Origin).
+//!
 //! The period is 0 for skipped events. All that precedes the start is the *head* of a key, and all that follows is its *rest*.
 
 use bytes::Bytes;
@@ -45,7 +47,7 @@ pub(crate) fn group_sums(id: u64, slot: Slot, group: &[u8]) -> Bytes {
     join(&groups_head(id, slot.period), slot.start, group).into()
 }
 
-/// The rows that include the sums of an entity in this group. Without grouping fields, that is only the total.
+/// The rows that include the sums of an entity in this group. For an empty group, that is only the total.
 pub(crate) fn derived_from(id: u64, slot: Slot, group: &[u8]) -> impl Iterator<Item = Bytes> + use<> {
     std::iter::once(total(id, slot)).chain((!group.is_empty()).then(|| group_sums(id, slot, group)))
 }

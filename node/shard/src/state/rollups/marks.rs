@@ -16,6 +16,7 @@ use berth_shared::part::Part;
 use berth_shared::rollup::{Period, millis_before};
 
 use super::keys;
+use super::origins::Origins;
 use crate::state::agenda::entity_of;
 
 /// Rows that no owner has declared for this long are dropped, be it a whole roll-up or the periods beyond a shorter `keep`.
@@ -47,6 +48,8 @@ pub(crate) struct Mark {
     gaps: BTreeMap<Period, Gap>,
     /// Events that were written until this time may be missing in any period.
     pub(crate) complete_from_micros: u64,
+    #[serde(skip_serializing_if = "Origins::is_empty")]
+    pub(crate) origins: Origins,
     /// The time since which owners have not declared it.
     pub(crate) unused_since: Option<i64>,
     /// True once its rows are being removed. A new declaration then waits, and starts afresh.
@@ -141,6 +144,7 @@ impl Marks {
         for added in other.0 {
             let own = self.entry(added.id);
             own.complete_from_micros = own.complete_from_micros.max(added.complete_from_micros);
+            own.origins.merge(&added.origins);
             own.is_dropped |= added.is_dropped;
             for (period, keep) in added.keep {
                 own.keep.entry(period).and_modify(|own| *own = keep.min(*own)).or_insert(keep);
@@ -245,7 +249,7 @@ mod tests {
 
     #[test]
     fn stored_marks_keep_their_meaning() {
-        let row = br#"[{"id":7,"keep":{"hour":5},"shortenings":{"hour":{"keep":1,"since":6}},"gaps":{"hour":{"before":-2,"untilMicros":8}},"completeFromMicros":3,"unusedSince":4,"isDropped":false}]"#;
+        let row = br#"[{"id":7,"keep":{"hour":5},"shortenings":{"hour":{"keep":1,"since":6}},"gaps":{"hour":{"before":-2,"untilMicros":8}},"completeFromMicros":3,"origins":[[{"version":1,"supplier":2,"supplied":3,"newTexts":2},9]],"unusedSince":4,"isDropped":false}]"#;
         let (kind, marks) = Marks::read(b"\x01rollups/meter", row).unwrap();
         assert_eq!(marks.row(&kind).row.unwrap(), row[..]);
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use berth_node_entity::erased::{Kind, State};
-use berth_node_entity::rollups::Declared;
+use berth_node_entity::rollups::{Declared, Origin};
 use berth_node_entity::script::{Host, Pace};
 use berth_node_storage::record::is_tombstone;
 use berth_node_storage::store::{self, Span, StoredEvent};
@@ -156,7 +156,7 @@ struct History<'a> {
 #[derive(Clone)]
 enum Group {
     Known(Bytes),
-    /// The state is of another version and lacks a grouping field, for which `migrate` fails or has a new text.
+    /// The state is of another version and lacks a grouping field, and `migrate` fails for it.
     Unknown,
 }
 
@@ -184,7 +184,7 @@ impl History<'_> {
                 }
                 let counts = self.declared.counts(&event.event_type);
                 if counts && group.is_none() {
-                    group = Some(self.group(&state)?);
+                    group = Some(self.group(&state, Origin::of_event(&event.data))?);
                 }
                 match &group {
                     Some(Group::Known(group)) => counted.count(self.declared, event, group),
@@ -207,16 +207,16 @@ impl History<'_> {
 
     /// The group that a state had in its time. Only a field that a script's past state lacks comes from `migrate`, because a
     /// migration that changes an entity's owner must not hand over its past sums. `None` if the state cannot be read now.
-    fn group(&mut self, state: &State) -> Option<Group> {
+    fn group(&mut self, state: &State, origin: Option<Origin>) -> Option<Group> {
         let kind = self.kind;
         let own = self.declared.group(kind, self.id, Some(state))?;
         let Some(script) = kind.script().filter(|script| script.is_outdated(state)) else {
-            return Some(Group::Known(own));
+            return Some(Group::Known(Origin::group(origin, own)));
         };
         let past = kind.served_json(state).ok()?;
         let lacking = self.declared.lacking_in(&past);
         if !lacking.contains(&true) {
-            return Some(Group::Known(own));
+            return Some(Group::Known(Origin::group(origin, own)));
         }
 
         let stored = (kind.version_of(state), kind.state_json(state).ok()?);
@@ -229,8 +229,10 @@ impl History<'_> {
         let group = match result {
             Ok(accepted) => {
                 let migrated = self.declared.group(kind, self.id, Some(&accepted.state))?;
-                let group = Declared::completed(&own, &migrated, &lacking);
-                if Declared::has_new_text(&group, &lacking, &past) { Group::Unknown } else { Group::Known(group) }
+                let values = Declared::completed(&own, &migrated, &lacking);
+                let new_texts = Declared::new_texts(&values, &lacking, &past);
+                let origin = origin.map(|origin| origin.with_supplied(kind.state_version(), &lacking, &new_texts));
+                Group::Known(Origin::group(origin, values))
             }
             Err(error) if error.is_passing() => return None,
             Err(_) => Group::Unknown,

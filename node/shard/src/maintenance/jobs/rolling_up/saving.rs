@@ -75,11 +75,12 @@ fn take(shard: &Shard, id: u64, after: Option<&EntityKey>) -> Option<Taken> {
     let slots = entities.iter().flat_map(|(_, unsaved)| &unsaved.cells).map(|cell| cell.slot);
     let ungrouped = slots.filter(|slot| counter.ungrouped.contains(slot)).collect();
 
-    let mut marks = stored.marks.get(counter.kind)?.clone();
+    let saved = stored.marks.get(counter.kind)?;
+    let mut marks = saved.clone();
     let mark = marks.entry(id);
-    let has_changed = mark.complete_from_micros < counter.complete_from_micros;
-    mark.complete_from_micros = counter.complete_from_micros;
-    Some(Taken { entities, ungrouped, marks: has_changed.then(|| marks.row(counter.kind)) })
+    mark.complete_from_micros = mark.complete_from_micros.max(counter.complete_from_micros);
+    mark.origins.merge(&counter.origins);
+    Some(Taken { entities, ungrouped, marks: (marks != *saved).then(|| marks.row(counter.kind)) })
 }
 
 /// Adds the taken sums to the stored ones.
