@@ -6,10 +6,10 @@
         cluster.nodes[0].kill()
         assert cluster.state("counter", "visits") == {"value": 1}
 
-A test imports `harness` and the other folders of loadtests by their names. Its row in loadtests/suites.toml has the
-tools `pytest` and `programs`, and a command like this:
+A test imports modules by their paths within loadtests, such as `harness` or `scenarios.calls.bank`. Its row in
+loadtests/suites.toml has the tools `pytest` and `programs`, and a command like this:
 
-    { run = 'pytest loadtests/FOLDER/test_NAME.py --programs="$programs" --seed $RUN', full = '--full' }
+    { run = 'pytest loadtests/scenarios/FOLDER/test_NAME.py --programs="$programs" --seed $RUN', full = '--full' }
 """
 
 import contextlib

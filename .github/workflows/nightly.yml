@@ -83,6 +83,6 @@ jobs:
             target/summary.json
             target/REPORT.md
             target/*.svg
-            loadtests/bench/out/*/cost.md
-            loadtests/bench/out/*/callgrind/*.out
+            loadtests/benchmarks/berth-bench/out/*/cost.md
+            loadtests/benchmarks/berth-bench/out/*/callgrind/*.out
             loadtests/fuzz/artifacts

@@ -190,12 +190,12 @@ def test_a_mounted_project_is_served_and_deployed(shell, tmp_path):
 
 
 def test_a_project_with_packages_is_bundled(shell, tmp_path):
-    """It needs the packages of loadtests/npm."""
+    """It needs the packages of loadtests/compatibility/npm."""
     options = {"volumes": {"/project": tmp_path / "project"}, "user": 1000, "folder": "/project"}
     container = shell(**options)
     container.run("berth init .")
     for package in ("esbuild", "@esbuild"):
-        shutil.copytree(ROOT / "loadtests/npm/node_modules" / package, tmp_path / "project/node_modules" / package)
+        shutil.copytree(ROOT / "loadtests/compatibility/npm/node_modules" / package, tmp_path / "project/node_modules" / package)
 
     container.run("berth test kinds")
     shell(**options, is_read_only=True).run("berth check kinds", status=1, says="set TMPDIR")

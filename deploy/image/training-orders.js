@@ -1,4 +1,5 @@
-// The kinds of training.toml: a small form of the race in loadtests/bench/orders, which needs no packages.
+// The kinds of training.toml: a small form of the race in loadtests/benchmarks/berth-bench/orders, which needs no
+// packages.
 
 import { allow, kind, t } from "berth";
 

@@ -105,7 +105,7 @@ def follow_pages(release: Release, folder: Path) -> None:
     with identity_provider(release) as (issuer, trust):
         values = blocks(page, "yaml")[0].replace("https://id.example.com", issuer.url).replace("s3://backups/tracker", archive)
         (folder / "values.yaml").write_text(values.replace("audience: tracker", f"audience: {AUDIENCE}"))
-        # A trial may have only one machine. loadtests/scheduler checks the spread.
+        # A trial may have only one machine. loadtests/scenarios/scheduler checks the spread.
         own = shlex.join([*release.arguments, f"--set={trust}", "--set=nodes.spread=preferred"])
         commands = [f"{command} {own}" if command.startswith("helm upgrade") else command for command in commands]
         # The trial is given an image and a namespace.

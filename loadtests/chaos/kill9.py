@@ -20,7 +20,7 @@ LOCAL = (
     "{programs}/berth --data {data} --nodes {nodes} --gateway-port {port} --admin-port {admin} --node-port {peers} "
     "--resident-cap {cap}"
 )
-MODEL = "{root}/loadtests/flawed.py --data {data} --gateway-port {port} --flaw "
+MODEL = "{root}/loadtests/harness/flawed.py --data {data} --gateway-port {port} --flaw "
 FLAWS = ("none", "lost-write", "double-effect", "forgets-keys", "unknown-twice", "gap", "stale-read", "server-error")
 KILL_COLUMNS = [("try", 3), ("load s", 6), ("start s", 7), *COUNTS, ("events", 7), ("violations", 10)]
 

@@ -14,8 +14,8 @@ import tempfile
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from calls.provider import Provider, Reply, Request
 from harness import Cluster, Shape, add_programs_option, environment, until
+from scenarios.calls.provider import Provider, Reply, Request
 
 # For each mistake, the checks that must find it, and the entity that they name.
 MISTAKES = {

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from deployments.tally import upload
 from harness import Cluster, Shape, add_programs_option
 from harness.client import entity_path
+from scenarios.deployments.tally import upload
 
 SOURCE = Path(__file__).with_name("families.js").read_text()
 SETTINGS = {"BERTH_SCRIPTS__ENABLED": "true", "BERTH_SCRIPTS__TIME_MAX": "5s"}

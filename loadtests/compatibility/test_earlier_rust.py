@@ -16,6 +16,7 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 # The release ran the tests of the shop from a file that also needs its internal test kit, so `release` writes another.
 SHOP_TESTS = "deploy/local/examples/shop/all_tests.rs"
+# These are paths in the last release, and may differ from today's.
 PROGRAMS = [
     "deploy/local/examples/cart/main.rs",
     "deploy/local/examples/chat/main.rs",

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Proves that the scripts pass against a server that keeps the contract and fail against one that does not: they run against
-# loadtests/flawed.py with every flaw that they can see. What load.js checks, all scripts but smoke.js check.
+# loadtests/harness/flawed.py with every flaw that they can see. What load.js checks, all scripts but smoke.js check.
 #
 #   PORT   where flawed.py listens (18080)
 #   OUT    a file for what k6 prints (/dev/null)
@@ -16,7 +16,7 @@ unset ALLOW_RETRIES API_KEY DURATION ENTITIES P95_MS PEAK PROFILE RATE REPORT RE
 export BASE_URL="http://127.0.0.1:$port" K6_NO_USAGE_REPORT=true
 
 serve() {
-  ../flawed.py --gateway-port "$port" "$@" &
+  ../harness/flawed.py --gateway-port "$port" "$@" &
   server=$!
 }
 

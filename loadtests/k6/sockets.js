@@ -1,5 +1,5 @@
 // Sends commands through WebSockets, as pages do. Start it like rollout.js to replace nodes and gateways meanwhile, or let
-// loadtests/sockets/rollout.py do all that on one machine.
+// loadtests/scenarios/sockets/rollout.py do all that on one machine.
 //
 // Each socket watches three counters of its own, and sends them bursts of commands without waiting for answers. The nth command
 // of a counter adds n, so its answer must have version n. The run passes if no command fails, each takes effect once and in order,

@@ -1,4 +1,5 @@
-# Unit tests of files/alerts.yaml, for promtool. They cover thresholds and delays. loadtests/alerts tries the alerts on real processes.
+# Unit tests of files/alerts.yaml, for promtool. They cover thresholds and delays. loadtests/scenarios/alerts tries the
+# alerts on real processes.
 rule_files: [../files/alerts.yaml]
 evaluation_interval: 1m
 tests:

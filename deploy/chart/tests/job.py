@@ -21,8 +21,8 @@ from rehearsals import jobs
 from support import Object, accepted, cluster
 from upgrades import installed
 
-from calls.provider import Provider
 from harness import Cluster, Shape, add_programs_option
+from scenarios.calls.provider import Provider
 
 VALUES = (
     "archive.url=/backups,archive.keySecret=key,app.retry_seconds=7,nodes.image.repository=shop,"

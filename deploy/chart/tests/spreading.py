@@ -1,6 +1,6 @@
 """Checks the rules that keep pods apart, and the machine that nodes are told. check.py runs these.
 
-loadtests/scheduler shows what Kubernetes' scheduler makes of the rules.
+loadtests/scenarios/scheduler shows what Kubernetes' scheduler makes of the rules.
 """
 
 import json

@@ -12,7 +12,7 @@ from servers import shared_nats, shared_postgres
 from support import FULL, folder, unique
 
 from harness import HOST, until
-from outgoing.front import FAULTS, Front
+from scenarios.outgoing.front import FAULTS, Front
 
 pytestmark = [pytest.mark.full_only, pytest.mark.skipif(not FULL, reason="needs --full"), pytest.mark.parametrize("fault", FAULTS)]
 

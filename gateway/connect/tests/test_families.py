@@ -11,8 +11,8 @@ from cluster import Berth
 from connector import Connector, run
 from support import folder, once_per_file, unique
 
-from deployments.tally import SETTINGS, upload
 from harness import metric, until
+from scenarios.deployments.tally import SETTINGS, upload
 
 # A page's transaction begins with an update of its position, so the trigger sees every state that was committed before.
 TABLES = """

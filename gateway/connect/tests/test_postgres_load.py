@@ -14,8 +14,8 @@ from connector import Connector
 from servers import shared_postgres
 from support import FULL, full_only
 
+from benchmarks.measure.load import add
 from harness import HOST, until
-from measure.load import add
 
 EVENTS = 400_000
 COUNTERS = 10_000

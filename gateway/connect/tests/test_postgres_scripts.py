@@ -10,8 +10,8 @@ from connector import Connector
 from servers import shared_postgres
 from support import folder
 
-from deployments.tally import SETTINGS, deploy, upload
 from harness import until
+from scenarios.deployments.tally import SETTINGS, deploy, upload
 
 ENTITIES = 300
 FLOW = """

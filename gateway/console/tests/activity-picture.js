@@ -2,7 +2,7 @@
 
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { deploymentOf, launch, openPage, root, startBerth, until } from "../../../loadtests/javascript/harness.js";
+import { deploymentOf, launch, openPage, root, startBerth, until } from "../../../loadtests/scenarios/javascript/harness.js";
 
 const KIND = `import { kind, reject, t } from "berth";
 const nothing = t.object({}), changed = { events: [{ type: "changed" }] };

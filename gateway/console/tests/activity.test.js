@@ -6,8 +6,8 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import { join } from "node:path";
 import { test } from "node:test";
-import { offScreen, violationsOf } from "../../../loadtests/javascript/accessibility.js";
-import { deploymentOf, launch, openPage, programs, startBerth, until } from "../../../loadtests/javascript/harness.js";
+import { offScreen, violationsOf } from "../../../loadtests/scenarios/javascript/accessibility.js";
+import { deploymentOf, launch, openPage, programs, startBerth, until } from "../../../loadtests/scenarios/javascript/harness.js";
 import { keyOf, secret, signIn } from "./scenarios.js";
 
 const KIND = `import { kind, t } from "berth";

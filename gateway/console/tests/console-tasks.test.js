@@ -8,8 +8,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, describe } from "node:test";
 import { connect, parseJson } from "../../../shared/typescript/src/index.js";
-import { offScreen, violationsOf } from "../../../loadtests/javascript/accessibility.js";
-import { launch, startBerth, startCluster, until } from "../../../loadtests/javascript/harness.js";
+import { offScreen, violationsOf } from "../../../loadtests/scenarios/javascript/accessibility.js";
+import { launch, startBerth, startCluster, until } from "../../../loadtests/scenarios/javascript/harness.js";
 import { card, keyOf, scenarios, secret, sees, signIn } from "./scenarios.js";
 
 const DESKTOP = { width: 1360, height: 860 };

@@ -5,7 +5,7 @@ import { readdirSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, describe } from "node:test";
 import { connect } from "../../../shared/typescript/src/index.js";
-import { freePorts, full, launch, root, startBerth, startCluster, until } from "../../../loadtests/javascript/harness.js";
+import { freePorts, full, launch, root, startBerth, startCluster, until } from "../../../loadtests/scenarios/javascript/harness.js";
 import { card, keyOf, scenarios, secret, sees, signIn } from "./scenarios.js";
 
 const MARKUP = `<img src=x onerror="alert(1)"><script>alert(2)</script>'&amp;/ ?#%41@1.0`;

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { test } from "node:test";
-import { launch, openPage, root, startBerth, until } from "../../../loadtests/javascript/harness.js";
+import { launch, openPage, root, startBerth, until } from "../../../loadtests/scenarios/javascript/harness.js";
 import { keyOf, secret } from "./scenarios.js";
 
 async function openDocs(context, kinds, settings) {

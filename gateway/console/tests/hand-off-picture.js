@@ -6,8 +6,8 @@ import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { connect } from "../../../shared/typescript/src/index.js";
-import { launch, openPage, root, startBerth, until } from "../../../loadtests/javascript/harness.js";
-import { animate } from "../../../loadtests/javascript/gif.js";
+import { launch, openPage, root, startBerth, until } from "../../../loadtests/scenarios/javascript/harness.js";
+import { animate } from "../../../loadtests/scenarios/javascript/gif.js";
 
 const VIEWPORT = { width: 1300, height: 720 };
 const DRAWING_MS = 300;

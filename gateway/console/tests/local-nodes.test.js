@@ -6,7 +6,7 @@ import { once } from "node:events";
 import { join } from "node:path";
 import { after, before, describe } from "node:test";
 import { connect } from "../../../shared/typescript/src/index.js";
-import { full, launch, root, startBerth, startCluster, until } from "../../../loadtests/javascript/harness.js";
+import { full, launch, root, startBerth, startCluster, until } from "../../../loadtests/scenarios/javascript/harness.js";
 import { card, keyOf, scenarios, secret, sees, signIn } from "./scenarios.js";
 
 /** The buttons must be used within this time. */

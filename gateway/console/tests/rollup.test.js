@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { offScreen, violationsOf } from "../../../loadtests/javascript/accessibility.js";
-import { deploymentOf, launch, openPage, startBerth, until } from "../../../loadtests/javascript/harness.js";
+import { offScreen, violationsOf } from "../../../loadtests/scenarios/javascript/accessibility.js";
+import { deploymentOf, launch, openPage, startBerth, until } from "../../../loadtests/scenarios/javascript/harness.js";
 
 const KIND = `import { kind, t } from "berth";
 const reading = t.object({ site: t.string(), at: t.integer(), wh: t.integer(), cost: t.decimal(2) });

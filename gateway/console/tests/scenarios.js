@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { test } from "node:test";
-import { openPage } from "../../../loadtests/javascript/harness.js";
+import { openPage } from "../../../loadtests/scenarios/javascript/harness.js";
 
 /**
  * @import { Browser, Locator, Page } from "playwright-core"
@@ -18,7 +18,7 @@ import { openPage } from "../../../loadtests/javascript/harness.js";
  * Makes the function that defines the tests of one cluster. They share a page, because opening one costs more than most
  * tests. After each test, the page must have had no uncaught error and no violation of the content security policy.
  * @param {() => Promise<Browser>} browserOf
- * @param {() => import("../../../loadtests/javascript/harness.js").Cluster} clusterOf
+ * @param {() => import("../../../loadtests/scenarios/javascript/harness.js").Cluster} clusterOf
  * @param {import("playwright-core").BrowserContextOptions} [options]
  * @returns {(name: string, body: (scene: Scene) => Promise<void>) => unknown}
  */

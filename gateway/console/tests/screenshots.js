@@ -1,5 +1,6 @@
 // Takes screenshots of every view of the console, in light and dark and on a phone, from a real cluster with a small shop's traffic.
-// They go to loadtests/javascript/screenshots, and that of a chain to gateway/. BERTH_PROGRAMS names the programs' folder.
+// They go to loadtests/scenarios/javascript/screenshots, and that of a chain to gateway/. BERTH_PROGRAMS names the
+// programs' folder.
 
 import { execFileSync } from "node:child_process";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -7,7 +8,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { connect } from "../../../shared/typescript/src/index.js";
-import { launch, openPage, programs, root, startBerth, startCluster } from "../../../loadtests/javascript/harness.js";
+import { launch, openPage, programs, root, startBerth, startCluster } from "../../../loadtests/scenarios/javascript/harness.js";
 
 const NODE = `
 feed.kinds = ["*"]
@@ -25,7 +26,7 @@ const VIEWS = {
 };
 const DESKTOP = { width: 1280, height: 760 };
 const PHONE = { width: 375, height: 740 };
-const folder = join(root, "loadtests/javascript/screenshots");
+const folder = join(root, "loadtests/scenarios/javascript/screenshots");
 
 const cluster = await startCluster({
   nodes: 6,

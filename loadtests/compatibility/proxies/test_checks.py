@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """Tests that all checks pass without a proxy's interference, and that each notices the flaw that it is for. The gateway is the
-model of `loadtests/flawed.py` with deletion and live history, and the flawed proxy is in this file.
+model of `loadtests/harness/flawed.py` with deletion and live history, and the flawed proxy is in this file.
 
     python3 loadtests/compatibility/proxies/test_checks.py
 """
@@ -19,7 +19,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 sys.path[0] = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 
-import flawed  # noqa: E402  pylint: disable=wrong-import-position
+from harness import flawed  # noqa: E402  pylint: disable=wrong-import-position
 from compatibility.proxies.checks import CHECKS, Site, Wrong  # noqa: E402  pylint: disable=wrong-import-position
 from compatibility.proxies.programs import GATEWAY_PORTS, LISTEN_PORT, PROXIES, SETTINGS, free_port  # noqa: E402  pylint: disable=wrong-import-position
 from compatibility.proxies.relay import Losses, Relay  # noqa: E402  pylint: disable=wrong-import-position

@@ -1,4 +1,4 @@
-// The TypeScript client in real Next.js and workerd. Run `npm ci` here and in loadtests/javascript, and then:
+// The TypeScript client in real Next.js and workerd. Run `npm ci` here and in loadtests/scenarios/javascript, and then:
 //
 //   BERTH_PROGRAMS=FOLDER node --test runtimes.test.js
 
@@ -12,7 +12,7 @@ import { after, before, test } from "node:test";
 import { fileURLToPath } from "node:url";
 import workerd from "workerd";
 import { connect } from "../../../shared/typescript/src/index.js";
-import { freePorts, launch, openPage, root, startBerth, until } from "../../javascript/harness.js";
+import { freePorts, launch, openPage, root, startBerth, until } from "../../scenarios/javascript/harness.js";
 
 const HERE = fileURLToPath(new URL(".", import.meta.url));
 const [sitePort, closedPort] = await freePorts(2);

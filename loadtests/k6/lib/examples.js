@@ -12,7 +12,7 @@ const COMMANDS = {
 // Ends the run before its first command, unless this response of `GET /v1/kinds` has the examples of these names.
 export function requireExamples(response, names) {
   const kinds = body(response).kinds || [];
-  // Berth always lists its own kinds. A stand-in, such as loadtests/flawed.py, lists none.
+  // Berth always lists its own kinds. A stand-in, such as loadtests/harness/flawed.py, lists none.
   if (kinds.length === 0) return;
   const find = (name) => kinds.find(({ kind }) => kind === name);
   const taken = names.filter((name) => find(name) && !COMMANDS[name].every((command) => command in find(name).commands));

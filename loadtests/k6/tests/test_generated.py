@@ -16,9 +16,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 from faulty_proxy import proxy
 
 from compatibility.proxies.programs import PROXIES, Running, Tools, add_tools_option
-from families.tracker import KINDS as TRACKER
-from families.tracker import Tracker
 from harness import Local, Process, Shape, add_programs_option, environment, free_port, until
+from scenarios.families.tracker import KINDS as TRACKER
+from scenarios.families.tracker import Tracker
 
 HERE = Path(__file__).resolve().parent
 VENUE = HERE / "kinds"

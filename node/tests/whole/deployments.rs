@@ -14,7 +14,7 @@ use berth_testkit::TestCluster;
 use berth_testkit::http::ask;
 use serde_json::{Value, json};
 
-const TALLY: &str = include_str!("../../../loadtests/deployments/tally.js");
+const TALLY: &str = include_str!("../../../loadtests/scenarios/deployments/tally.js");
 const SHAPES: &str = "/v1/totals/tally?group=shape";
 /// The place of the layout version in an archived object.
 const LAYOUT_AT: usize = 8;

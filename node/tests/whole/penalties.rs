@@ -1,5 +1,5 @@
 //! Penalties reach every node, outlast restarts, and end when they expire or are lifted. Here they begin in one node's file, because a
-//! simulated node has no watchdog. `loadtests/poison` tests that with real processes.
+//! simulated node has no watchdog. `loadtests/chaos/poison` tests that with real processes.
 
 use berth_node::disk::Disk;
 use berth_testkit::{TestCluster, http};

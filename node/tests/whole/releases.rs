@@ -1,9 +1,9 @@
 //! A kind changes from one release to the next: its states are folded anew, and both releases run side by side.
 
-#[path = "../../../loadtests/programs/next_release/after.rs"]
+#[path = "../../../loadtests/harness/programs/next_release/after.rs"]
 #[expect(unreachable_pub, reason = "a kind reads the same here as in a library of kinds")]
 mod after;
-#[path = "../../../loadtests/programs/next_release/before.rs"]
+#[path = "../../../loadtests/harness/programs/next_release/before.rs"]
 #[expect(unreachable_pub, reason = "a kind reads the same here as in a library of kinds")]
 mod before;
 

@@ -1,7 +1,7 @@
 //! A kind in Rust gains a field without a new state version. Whatever the old code has stored meanwhile, the new code's
 //! states, index rows and timers follow from the events.
 
-#[path = "../../../loadtests/programs/added_field/tabs.rs"]
+#[path = "../../../loadtests/harness/programs/added_field/tabs.rs"]
 mod tabs;
 
 use std::time::Duration;

@@ -56,7 +56,7 @@ def defects(manual: Path = MANUAL) -> Iterator[str]:
     for address in known.printed:
         if not leads_to_text(manual, address):
             yield f"a release prints shared/manual/{address}, which no longer exists; restore it, and use shared/manual/move"
-    for line in git(manual, "grep", "-IoE", MENTION, "--", ":!*.md", ":!shared/manual/tools", ":!loadtests/programs/manual.rs"):
+    for line in git(manual, "grep", "-IoE", MENTION, "--", ":!*.md", ":!shared/manual/tools", ":!loadtests/harness/programs/manual.rs"):
         file, _, address = line.partition(":shared/manual/")
         if not leads_to_text(manual, address):
             yield f"{file} names shared/manual/{address}, which does not exist"

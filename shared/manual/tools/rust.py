@@ -11,7 +11,7 @@ from pathlib import Path
 
 from .pages import ROOT, Page, everything
 
-SOURCE = ROOT / "loadtests/programs/manual.rs"
+SOURCE = ROOT / "loadtests/harness/programs/manual.rs"
 TEST = re.compile(r"^#\[test\]\nfn (\w+)", re.MULTILINE)
 MAIN = re.compile(r"^(?=(?:async )?fn main\()", re.MULTILINE)
 ALLOCATOR = "#[global_allocator]\n"

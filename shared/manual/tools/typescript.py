@@ -15,7 +15,7 @@ from .pages import MANUAL, ROOT, Defect, Page
 
 SURROUNDINGS = MANUAL / "tools/surroundings.toml"
 PLACE = "EXAMPLE\n"
-TOOLS, CLIENT = ROOT / "loadtests/javascript/node_modules", ROOT / "shared/typescript"
+TOOLS, CLIENT = ROOT / "loadtests/scenarios/javascript/node_modules", ROOT / "shared/typescript"
 # Checking TypeScript's own declarations would take most of the time. Those of Berth are still checked.
 TSC = (TOOLS / ".bin/tsc", "--skipDefaultLibCheck")
 PACKAGES = {

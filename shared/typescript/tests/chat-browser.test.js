@@ -6,7 +6,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { serveChat } from "./chat/tabs.js";
 import { NO_PLACES, POST, ROOM, startClub } from "./client-club.js";
 import { signedToken } from "./client-world.js";
-import { launch, openPage, until } from "../../../loadtests/javascript/harness.js";
+import { launch, openPage, until } from "../../../loadtests/scenarios/javascript/harness.js";
 
 const TOKENS = { ann: signedToken("ann"), bob: signedToken("bob") };
 let site, club, browser;

@@ -8,7 +8,7 @@ import { openProfile, serveChat } from "./chat/tabs.js";
 import { startClub } from "./client-club.js";
 import { seeded } from "./client-servers.js";
 import { signedToken } from "./client-world.js";
-import { full, launch, until } from "../../../loadtests/javascript/harness.js";
+import { full, launch, until } from "../../../loadtests/scenarios/javascript/harness.js";
 
 const SEEDS = process.env.BERTH_SEED ? [Number(process.env.BERTH_SEED)] : Array.from({ length: full ? 12 : 2 }, (_, index) => index + 1);
 const STEPS = 70;

@@ -9,7 +9,7 @@ import { POST, ROOM, SHORT_TEXTS, postsOf, startClub } from "./client-club.js";
 import { mount } from "./client-mount.js";
 import { seeded } from "./client-servers.js";
 import { signedToken } from "./client-world.js";
-import { full, until } from "../../../loadtests/javascript/harness.js";
+import { full, until } from "../../../loadtests/scenarios/javascript/harness.js";
 
 const SEEDS = process.env.BERTH_SEED ? [Number(process.env.BERTH_SEED)] : Array.from({ length: full ? 24 : 2 }, (_, index) => index + 1);
 const [STEPS, PAGE] = [90, 10];

@@ -6,7 +6,7 @@ import { newPlaceholder } from "../src/temporary.js";
 import { openProfile, serveChat } from "./chat/tabs.js";
 import { POST, startClub } from "./client-club.js";
 import { signedToken } from "./client-world.js";
-import { launch, until } from "../../../loadtests/javascript/harness.js";
+import { launch, until } from "../../../loadtests/scenarios/javascript/harness.js";
 
 let site, club, browser;
 before(async () => {

@@ -14,7 +14,7 @@ import { OF_HOOK } from "../src/outbox.js";
 import { POST, ROOM, startClub } from "./client-club.js";
 import { serveClient } from "./client-servers.js";
 import { signedToken } from "./client-world.js";
-import { launch, until } from "../../../loadtests/javascript/harness.js";
+import { launch, until } from "../../../loadtests/scenarios/javascript/harness.js";
 
 let browser, club, files, site;
 

@@ -6,7 +6,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { connect } from "../src/index.js";
 import { onSocket, serveClient, serveNetwork } from "./client-servers.js";
 import { signedToken, startWorld } from "./client-world.js";
-import { full, launch, openPage, startCluster, startGateway, until } from "../../../loadtests/javascript/harness.js";
+import { full, launch, openPage, startCluster, startGateway, until } from "../../../loadtests/scenarios/javascript/harness.js";
 
 const ofSocket = { skip: !onSocket && "only the socket promises this" };
 let site, world;

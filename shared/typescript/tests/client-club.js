@@ -8,7 +8,7 @@ import { promisify } from "node:util";
 import { connect } from "../src/index.js";
 import { serveNetwork } from "./client-servers.js";
 import { jwt, signedToken } from "./client-world.js";
-import { programs, startBerth, startCluster, until } from "../../../loadtests/javascript/harness.js";
+import { programs, startBerth, startCluster, until } from "../../../loadtests/scenarios/javascript/harness.js";
 
 export const [ROOM, POST] = ["club.room", "club.room.post"];
 const SOURCE = readFileSync(new URL("chat/club.ts", import.meta.url), "utf8");

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { onSocket, serveClient } from "./client-servers.js";
-import { full, launch, openPage, startCluster, until } from "../../../loadtests/javascript/harness.js";
+import { full, launch, openPage, startCluster, until } from "../../../loadtests/scenarios/javascript/harness.js";
 
 const ENTITIES = 200;
 /** The number of counters that get a command in each round. */

@@ -9,7 +9,7 @@ import { join } from "node:path";
 import { after, test } from "node:test";
 import { pathToFileURL } from "node:url";
 import { startFixture } from "../src/testing.js";
-import { freePorts, programs, until } from "../../../loadtests/javascript/harness.js";
+import { freePorts, programs, until } from "../../../loadtests/scenarios/javascript/harness.js";
 
 const program = join(programs, "berth");
 const folder = mkdtempSync(join(tmpdir(), "berth-fixture-"));

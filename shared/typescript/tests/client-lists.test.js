@@ -6,7 +6,7 @@ import { useBroadcast, useHistory, usePages, usePresence } from "../src/react.js
 import { mount } from "./client-mount.js";
 import { seeded, serveNetwork } from "./client-servers.js";
 import { signedToken, startWorld } from "./client-world.js";
-import { full, until } from "../../../loadtests/javascript/harness.js";
+import { full, until } from "../../../loadtests/scenarios/javascript/harness.js";
 
 let world;
 before(async () => (world = await startWorld()));

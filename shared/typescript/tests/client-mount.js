@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { Window } from "happy-dom";
 import { StrictMode, createElement, useLayoutEffect } from "react";
-import { until } from "../../../loadtests/javascript/harness.js";
+import { until } from "../../../loadtests/scenarios/javascript/harness.js";
 
 const window = new Window();
 Object.assign(globalThis, { window, document: window.document });

@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { NotSentError, UnavailableError, UnknownOutcomeError } from "../src/index.js";
 import { done, lost, problem, scripted, silent, unreached } from "./client-scripts.js";
 import { ofHttp } from "./client-servers.js";
-import { until } from "../../../loadtests/javascript/harness.js";
+import { until } from "../../../loadtests/scenarios/javascript/harness.js";
 
 const values = (sent) => sent.map(({ body }) => JSON.parse(body).value);
 const outcomes = (calls) => Promise.all(calls.map((call) => call.then(({ ok }) => ok, (error) => error.constructor)));

@@ -6,7 +6,7 @@ import http from "node:http";
 import { join } from "node:path";
 import { test } from "node:test";
 import { onSocket, serveClient } from "./client-servers.js";
-import { launch, openPage, root, startBerth, startCluster, until } from "../../../loadtests/javascript/harness.js";
+import { launch, openPage, root, startBerth, startCluster, until } from "../../../loadtests/scenarios/javascript/harness.js";
 
 /** Runs in the page. `shown` has the value that each watch and each live query shows. */
 async function application([url, socket]) {

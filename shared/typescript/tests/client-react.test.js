@@ -12,7 +12,7 @@ import { UnknownOutcomeError } from "../src/index.js";
 import { useCommand, useCreate, useEntity, useFailed, usePages, useQuery, useRollup, useTotals } from "../src/react.js";
 import { lost, problem, scripted, streaming, tokenOf } from "./client-scripts.js";
 import { ofHttp } from "./client-servers.js";
-import { until } from "../../../loadtests/javascript/harness.js";
+import { until } from "../../../loadtests/scenarios/javascript/harness.js";
 
 const window = new Window();
 Object.assign(globalThis, { window, document: window.document, IS_REACT_ACT_ENVIRONMENT: true });

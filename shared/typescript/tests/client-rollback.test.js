@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { startClub } from "./client-club.js";
-import { until } from "../../../loadtests/javascript/harness.js";
+import { until } from "../../../loadtests/scenarios/javascript/harness.js";
 
 const NOTICE = `kind({
   name: "club.notice",

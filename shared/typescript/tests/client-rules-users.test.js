@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { done, lost, problem, scripted, silent, streaming, tokenOf } from "./client-scripts.js";
 import { ofHttp } from "./client-servers.js";
-import { until } from "../../../loadtests/javascript/harness.js";
+import { until } from "../../../loadtests/scenarios/javascript/harness.js";
 
 const [ANN, BOB] = [tokenOf("ann"), tokenOf("bob")];
 const [CHANGED, UNKNOWN] = [{ name: "UserChangedError" }, { name: "UnknownOutcomeError" }];

@@ -7,7 +7,7 @@ import { RefusedError, UnknownOutcomeError, connect, parseJson, stringifyJson } 
 import { eventParser } from "../src/stream.js";
 import { done, lost, problem, scripted, silent, streaming } from "./client-scripts.js";
 import { ofHttp, seeded } from "./client-servers.js";
-import { until } from "../../../loadtests/javascript/harness.js";
+import { until } from "../../../loadtests/scenarios/javascript/harness.js";
 
 test("attempts share a key and move on to the next gateway", ofHttp, async () => {
   const url = ["http://a.invalid", "http://b.invalid/api/"];

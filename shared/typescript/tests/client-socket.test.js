@@ -9,7 +9,7 @@ import { PROGRESS } from "../src/call.js";
 import { FakeSocket, relayTo } from "./client-relay.js";
 import { done, lost, problem, silent, streaming, tokenOf } from "./client-scripts.js";
 import { seeded } from "./client-servers.js";
-import { until } from "../../../loadtests/javascript/harness.js";
+import { until } from "../../../loadtests/scenarios/javascript/harness.js";
 
 const OVERLOADED = { status: 429, code: "overloaded", retry: true, outcome: "not-applied" };
 const FORBIDDEN = { status: 403, code: "forbidden", retry: false, outcome: "not-applied" };

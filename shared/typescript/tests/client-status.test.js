@@ -6,7 +6,7 @@ import { setImmediate as turn } from "node:timers/promises";
 import { watchPages } from "../src/index.js";
 import { problem, proxy, scripted, silent, streaming } from "./client-scripts.js";
 import { ofHttp } from "./client-servers.js";
-import { until } from "../../../loadtests/javascript/harness.js";
+import { until } from "../../../loadtests/scenarios/javascript/harness.js";
 
 const OPEN = { where: [["status", "eq", "open"]] };
 const drain = (pages, { onError }) => void (async () => {

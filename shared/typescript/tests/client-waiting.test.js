@@ -6,7 +6,7 @@ import { watchBroadcasts, watchPages, watchPresence } from "../src/index.js";
 import { useCommand, useCreate, useEntity, usePages } from "../src/react.js";
 import { POST, ROOM, postsOf, startClub } from "./client-club.js";
 import { mount } from "./client-mount.js";
-import { until } from "../../../loadtests/javascript/harness.js";
+import { until } from "../../../loadtests/scenarios/javascript/harness.js";
 
 let club;
 before(async () => (club = await startClub()));

@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { connect } from "../src/index.js";
 import { onSocket } from "./client-servers.js";
-import { startBerth, until } from "../../../loadtests/javascript/harness.js";
+import { startBerth, until } from "../../../loadtests/scenarios/javascript/harness.js";
 
 const [ISSUER, AUDIENCE] = ["https://id.invalid/", "tests"];
 const { publicKey, privateKey } = generateKeyPairSync("ed25519");

@@ -10,10 +10,10 @@ import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { connect } from "../src/index.js";
 import { onSocket, seeded, serve, serveNetwork, serveProxy } from "./client-servers.js";
-import { programs, startBerth, until } from "../../../loadtests/javascript/harness.js";
+import { programs, startBerth, until } from "../../../loadtests/scenarios/javascript/harness.js";
 
 const PACKAGE = fileURLToPath(new URL("..", import.meta.url));
-const TSC = fileURLToPath(new URL("../../../loadtests/javascript/node_modules/.bin/tsc", import.meta.url));
+const TSC = fileURLToPath(new URL("../../../loadtests/scenarios/javascript/node_modules/.bin/tsc", import.meta.url));
 let cluster, berth;
 
 before(async () => {

@@ -248,7 +248,8 @@ mod tests {
         init(folder.path()).unwrap();
         let parse = |text: &str| serde_json::from_str::<serde_json::Map<_, _>>(text).unwrap();
         let package = parse(&fs::read_to_string(folder.path().join("package.json")).unwrap());
-        let checked_with = &parse(include_str!("../../../../loadtests/javascript/package.json"))["devDependencies"];
+        let checked_with =
+            &parse(include_str!("../../../../loadtests/scenarios/javascript/package.json"))["devDependencies"];
         let (esbuild, typescript) = (&checked_with["esbuild"], &checked_with["typescript"]);
         let expected =
             serde_json::json!({ "berth": "file:kinds/.berth", "esbuild": esbuild, "typescript": typescript });

@@ -2,7 +2,7 @@
 //! replicas. `tests/released/README.md` describes the samples.
 #![expect(clippy::disallowed_methods, reason = "the files are the test's own")]
 
-#[path = "../../../../loadtests/programs/added_field/tabs.rs"]
+#[path = "../../../../loadtests/harness/programs/added_field/tabs.rs"]
 #[expect(dead_code, reason = "only the second release opens the sample")]
 mod tabs;
 

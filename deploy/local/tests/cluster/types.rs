@@ -1,4 +1,5 @@
-//! The command `types`. That its output compiles is tested with the TypeScript compiler, in `loadtests/javascript`.
+//! The command `types`. That its output compiles is tested with the TypeScript compiler, in
+//! `loadtests/scenarios/javascript`.
 
 use crate::program::{Local, printed, refused};
 

@@ -13,7 +13,7 @@ use super::http::Connection;
 use crate::cluster::{ADMIN_KEY, gateway_admin_address};
 use crate::history::deployments::{Command, Deployments, Release, Rules, State, Tally};
 
-const TALLY: &str = include_str!("../../../deployments/tally.js");
+const TALLY: &str = include_str!("../../../scenarios/deployments/tally.js");
 const MEMO: &str = include_str!("memo.js");
 const WRITERS: usize = 2;
 /// Entities of each writer. Most are idle at any deployment, and so are left to the background pass.

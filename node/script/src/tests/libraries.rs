@@ -1,4 +1,5 @@
-//! Schemas of libraries such as zod. A small one stands in for them here, and loadtests/npm runs the real ones.
+//! Schemas of libraries such as zod. A small one stands in for them here, and loadtests/compatibility/npm runs the real
+//! ones.
 
 use super::*;
 

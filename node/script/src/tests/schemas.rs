@@ -1,5 +1,5 @@
 //! Equal schemas behave alike, whether they are inline, behind references or from a library, and so do all spellings of a path.
-//! loadtests/npm has the same with zod and a cluster.
+//! loadtests/compatibility/npm has the same with zod and a cluster.
 
 use berth_node_entity::erased::Kind;
 use berth_node_entity::testing::parts::generate_body;

@@ -250,7 +250,7 @@ fn a_table_that_was_filled_from_a_context_reaches_no_other_entity() {
 
 #[test]
 fn each_command_gets_its_own_copy_of_a_default() {
-    // These have zod's layout, and loadtests/npm runs zod itself.
+    // These have zod's layout, and loadtests/compatibility/npm runs zod itself.
     let schemas = "const zod = (def) => Object.defineProperty({ '~standard': {} }, '_zod', { value: { def } }); \
         const made = () => ({ list: [] }); \
         const filled = ((it) => zod({ type: 'default', get defaultValue() { return { ...it }; } }))(made()); \

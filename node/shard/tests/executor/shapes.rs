@@ -1,6 +1,6 @@
 //! One replica refolds and heals the states of a kind whose shape has changed, while other work goes on.
 
-#[path = "../../../../loadtests/programs/added_field/tabs.rs"]
+#[path = "../../../../loadtests/harness/programs/added_field/tabs.rs"]
 mod tabs;
 
 use std::convert::Infallible;

@@ -4,10 +4,10 @@
 extern crate self as berth_node;
 use berth_node_entity as entity;
 
-#[path = "../../../../loadtests/programs/next_release/after.rs"]
+#[path = "../../../../loadtests/harness/programs/next_release/after.rs"]
 #[expect(unreachable_pub, reason = "a kind reads the same here as in a library of kinds")]
 mod after;
-#[path = "../../../../loadtests/programs/next_release/before.rs"]
+#[path = "../../../../loadtests/harness/programs/next_release/before.rs"]
 #[expect(unreachable_pub, reason = "a kind reads the same here as in a library of kinds")]
 mod before;
 mod crash;

@@ -1,4 +1,4 @@
-//! Endpoints with OAuth or SigV4. `loadtests/calls/sign_in.py` checks both against real servers.
+//! Endpoints with OAuth or SigV4. `loadtests/scenarios/calls/sign_in.py` checks both against real servers.
 
 #![expect(clippy::disallowed_methods, reason = "writes a secret")]
 

@@ -1,4 +1,5 @@
-//! Nodes start on damaged files. Damage that a running node finds ends its process, so the simulation and `loadtests/damage` test that.
+//! Nodes start on damaged files. Damage that a running node finds ends its process, so the simulation and
+//! `loadtests/chaos/damage` test that.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,10 +5,10 @@ import { createRequire } from "node:module";
 import { fileURLToPath } from "node:url";
 import { serve } from "../client-servers.js";
 import { signedToken } from "../client-world.js";
-import { until } from "../../../../loadtests/javascript/harness.js";
+import { until } from "../../../../loadtests/scenarios/javascript/harness.js";
 
 export function serveChat() {
-  const esbuild = createRequire(new URL("../../../../loadtests/javascript/", import.meta.url))("esbuild");
+  const esbuild = createRequire(new URL("../../../../loadtests/scenarios/javascript/", import.meta.url))("esbuild");
   const entryPoints = [fileURLToPath(new URL("page.js", import.meta.url))];
   const [{ text }] = esbuild.buildSync({ entryPoints, bundle: true, write: false, define: { "process.env.NODE_ENV": '"production"' } }).outputFiles;
   const html = '<!doctype html><link rel="icon" href="data:,"><main></main><script src="/page.js"></script>';

@@ -1,4 +1,5 @@
-//! The tools of `/mcp`, as a client of the protocol of 2025-11-25 calls them. `loadtests/agents` runs the official clients.
+//! The tools of `/mcp`, as a client of the protocol of 2025-11-25 calls them. `loadtests/scenarios/agents` runs the
+//! official clients.
 
 use berth_testkit::http::Answer;
 use serde_json::{Value, json};

@@ -1,4 +1,5 @@
-//! The tools of `/mcp`, as the models and frameworks of large providers use them. `loadtests/agents` runs the frameworks.
+//! The tools of `/mcp`, as the models and frameworks of large providers use them. `loadtests/scenarios/agents` runs the
+//! frameworks.
 
 use berth_shared::views::deployment_view::Upload;
 use berth_testkit::TestCluster;

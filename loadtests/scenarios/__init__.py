@@ -1,0 +1,1 @@
+"""Tests that try one feature at a time, with real processes."""
