@@ -163,6 +163,9 @@ impl Case {
             changes.extend(readers::warnings([&earlier.manifest, &next.manifest], uses).map_err(Decision::NeedsUses)?);
         }
         changes.extend(answers::changes(questions, kinds, uses));
+        if !terms.is_development {
+            changes.extend(answers::warning_of_older_nodes(questions, self.committed));
+        }
         Ok(changes)
     }
 

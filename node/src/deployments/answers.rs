@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::views::release_view::Uses;
 
 use super::questions::{Question, Tally, named_indexes};
@@ -37,6 +38,19 @@ pub(super) fn changes(
     let text = "not all entities could be tried in time, so the release may harm or expose others";
     changes.extend(unfinished.into_iter().map(|kind| Change::to_accept(kind, "untried", text)));
     changes
+}
+
+/// Nodes of release 0.7.0 skip the questions that they do not know, and still report their shards as tried.
+pub(super) fn warning_of_older_nodes(questions: &[(&str, Question)], committed: ClusterVersion) -> Option<Change> {
+    (!questions.is_empty() && committed < ClusterVersion::WIDER_TRIALS).then(|| {
+        let text = format!(
+            "the cluster has not finished its update, and nodes of release 0.7.0 find less in a trial. On their shards, the \
+             release may lose values, move timers, weaken guards or show more to end users without a refusal. For a whole \
+             trial, deploy once `berth status` shows cluster version {}",
+            ClusterVersion::WIDER_TRIALS
+        );
+        Change { kind: None, text, is_warning: true, accept: None }
+    })
 }
 
 /// The indexed fields that a kind's migration keeps in every entity. `None` if the trial has found no entity to migrate.
@@ -257,5 +271,15 @@ mod tests {
             let names: Vec<_> = changes.into_iter().filter_map(|change| change.accept).collect();
             assert_eq!(names, ["a/untried"], "{question:?}");
         }
+    }
+
+    #[test]
+    fn trials_during_an_update_warn() {
+        let questions = [("a", Question::Guard)];
+        let warning = warning_of_older_nodes(&questions, ClusterVersion::FLOOR).unwrap();
+        assert!(warning.is_warning && warning.accept.is_none());
+
+        assert_eq!(warning_of_older_nodes(&questions, ClusterVersion::NEWEST), None);
+        assert_eq!(warning_of_older_nodes(&[], ClusterVersion::FLOOR), None);
     }
 }
