@@ -352,7 +352,8 @@ class Releases(Restores, OutboxCase):
             self.insert(number)
             self.database.rows(f"insert into queue (payload) values ('{number}')")
             words = ["import", str(lines), "--jq", command % (self.prefix + "imported")]
-            subprocess.run([program, *words], env=settings_for(self.berth), check=True)
+            # Release 0.7.0 cannot continue an import that this release has run.
+            subprocess.run([earlier if number == 1 else PROGRAM, *words], env=settings_for(self.berth), check=True)
             connector.words[place] = program
             with connector:
                 self.expect_added(*numbers)
