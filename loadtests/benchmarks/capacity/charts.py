@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Draws the manual's two charts from the results.json of run.py: overload.svg and scale-out.svg. It needs matplotlib."""
+"""Draws two charts from the results.json of run.py: overload.svg and scale-out.svg. It needs matplotlib."""
 
 import argparse
 import json
