@@ -46,7 +46,9 @@ impl Conversion<'_> {
             if let Some(member) = present.difference(&former).next() {
                 found.insert(format!("{MEMBERS}{field}"), (*member).to_owned());
             }
-            if let Some(member) = former.difference(&present).next().filter(|_| after.shows_sums_by(field)) {
+            if let Some(member) =
+                former.difference(&present).next().filter(|_| before.shows_sums_by(field) && after.shows_sums_by(field))
+            {
                 found.insert(format!("{KEPT_SUMS}{field}"), (*member).to_owned());
             }
         }

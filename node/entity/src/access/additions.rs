@@ -12,8 +12,9 @@ use berth_types::access::{Additions, User};
 use berth_types::event::{EventBody, SUMMARY};
 use berth_types::key::EntityKey;
 
-use super::{Access, Audience, Former, Names, Shown};
+use super::{Access, Audience, Names, Shown};
 use crate::allow::Who;
+use crate::script::FormerVersions;
 
 /// Limit on the combinations of rules and state versions that one kind keeps prepared. A full cache is emptied.
 const PREPARED_MAX: usize = 256;
@@ -31,7 +32,7 @@ pub struct Addition {
 pub(crate) struct Earlier {
     pub(crate) shown: BTreeMap<u32, Names>,
     pub(crate) added: BTreeMap<u32, Vec<(Who, Names)>>,
-    pub(crate) declared: BTreeMap<u32, Former>,
+    pub(crate) declared: FormerVersions,
 }
 
 /// The additions of one kind. It is empty for a kind without any.

@@ -31,7 +31,6 @@ pub use additions::Addition;
 pub(crate) use additions::Earlier;
 pub use audience::{Audience, Range, Standing};
 pub use query::members_digest;
-pub(crate) use rollups::Former;
 pub(crate) use rule::ancestor_field;
 pub(crate) use schema::shown_path;
 pub(crate) use shown::Names;

@@ -1,9 +1,5 @@
 //! Tells which sums of a roll-up a kind's rules allow to a user. Each error is a sentence for that user. Pure.
 
-use std::collections::BTreeSet;
-
-use serde::{Deserialize, Serialize};
-
 use berth_types::access::{Additions, User, is_shown};
 use berth_types::field_path::FieldPath;
 use berth_types::index;
@@ -11,17 +7,6 @@ use berth_types::rollup::Definition;
 
 use super::rule::has_values_of;
 use super::{Access, Names, Range};
-use crate::rollups::Origin;
-
-/// What the last deployment of an earlier state version has declared. Manifests store it.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Former {
-    /// The types of the events that this version may have written.
-    pub(crate) events: BTreeSet<String>,
-    /// The fields that its rules for reading name.
-    pub(crate) readers: BTreeSet<String>,
-}
 
 impl Access {
     /// True if some reader sees all that the roll-up is made of.
@@ -50,28 +35,25 @@ impl Access {
         self.check_rollup(additions, rollup)
     }
 
-    /// True if a reader with these additions sees the sums of this origin. Their events must have been shown in their own
-    /// state version too, and each grouping field in every version since.
-    pub fn shows_sums(&self, additions: Additions, rollup: &Definition, origin: Option<Origin>) -> bool {
+    /// True if a reader with these additions sees the sums that this state version has written. It must have shown their events
+    /// too, and each of their grouping fields must have been shown ever since. A kind in Rust has no such versions.
+    pub fn shows_sums(&self, additions: Additions, rollup: &Definition, state_version: Option<u32>) -> bool {
         if self.check_rollup(additions, rollup).is_err() {
             return false;
         }
-        let Some((origin, present)) = origin.zip(self.state_version) else { return true };
+        let Some(version) = self.other_version(state_version) else { return true };
 
         let earlier = &self.adding.earlier;
-        let written = origin.version_of_events();
-        let former = earlier.declared.range(..=written).next_back();
-        let mut events = rollup.events.iter().filter(|event| former.is_none_or(|(_, it)| it.events.contains(*event)));
-        let shown_then = self.adding.names_at(additions, written);
-        let shows_events = written == present || events.all(|event| shown_then.events.contains(event));
+        let shown_then = self.adding.names_at(additions, version);
+        let mut events = rollup.events.iter().filter(|event| !earlier.declared.lacks_event(version, event));
 
-        let was_shown = |(place, field): (usize, &String)| {
-            let since = origin.version_of_field(place);
-            let changes = earlier.shown.keys().chain(earlier.added.keys()).copied().filter(|version| *version > since);
-            let mut versions = changes.chain([since]).filter(|version| *version != present);
-            since <= present && versions.all(|version| shows_field(&self.adding.names_at(additions, version), field))
-        };
-        written <= present && shows_events && rollup.group_by.iter().enumerate().all(was_shown)
+        let changes = earlier.shown.keys().chain(earlier.added.keys()).filter(|later| **later > version);
+        let shown_later: Vec<Names> = changes.map(|later| self.adding.names_at(additions, *later)).collect();
+        let mut fields = rollup.group_by.iter().filter(|field| !earlier.declared.lacks_field(version, field));
+
+        Some(version) < self.state_version
+            && events.all(|event| shown_then.events.contains(event))
+            && fields.all(|field| shown_later.iter().chain([&shown_then]).all(|shown| shows_field(shown, field)))
     }
 
     /// Like [`Self::shows_sums`], for the groups in a range. A past value makes somebody a reader only if it has done so ever since.
@@ -80,37 +62,33 @@ impl Access {
         user: User<'_>,
         range: &Range<'_>,
         rollup: &Definition,
-        origin: Option<Origin>,
+        state_version: Option<u32>,
     ) -> bool {
-        let has_named_readers = |field: &str| {
-            let place = rollup.group_by.iter().position(|own| own == field);
-            origin.zip(place).is_none_or(|(origin, place)| {
-                !origin.has_new_text(place) && self.has_had_read_rule_since(origin.version_of_field(place), field)
-            })
-        };
-        let fixed: Vec<_> = range.fixed.iter().copied().filter(|(field, _)| has_named_readers(field)).collect();
+        let (declared, other) = (&self.adding.earlier.declared, self.other_version(state_version));
+        let counts = |field: &str| other.is_none_or(|version| declared.has_read_rule_since(version, field));
+        let fixed: Vec<_> = range.fixed.iter().copied().filter(|(field, _)| counts(field)).collect();
+
         let additions = self.additions_in(user, &Range { fixed: &fixed, ..*range });
-        additions.is_some_and(|additions| self.shows_sums(additions, rollup, origin))
+        additions.is_some_and(|additions| self.shows_sums(additions, rollup, state_version))
     }
 
-    /// True if `migrate` has put a new text into a grouping field that names readers, as when an entity is sold.
-    pub fn has_new_readers(&self, rollup: &Definition, origin: Origin) -> bool {
-        let own = || self.readers.memberships().filter(|membership| membership.ancestor.is_none());
-        let mut fields = rollup.group_by.iter().enumerate().filter(|(place, _)| origin.has_new_text(*place));
-        fields.any(|(_, field)| own().any(|membership| has_values_of(field, membership.path)))
+    /// True if the field was added after this state version, and names no readers. Earlier sums then belong to its present value.
+    pub fn is_later_label(&self, field: &str, state_version: Option<u32>) -> bool {
+        let mut own = self.readers.memberships().filter(|membership| membership.ancestor.is_none());
+        let is_later = |version: u32| self.adding.earlier.declared.lacks_field(version, field);
+        self.other_version(state_version).is_some_and(is_later)
+            && !own.any(|membership| has_values_of(field, membership.path))
+    }
+
+    /// The state version, unless it is that of these rules.
+    fn other_version(&self, state_version: Option<u32>) -> Option<u32> {
+        state_version.filter(|version| self.state_version.is_some_and(|own| own != *version))
     }
 
     /// `None` unless the user may read every entity in the range.
     fn additions_in(&self, user: User<'_>, range: &Range<'_>) -> Option<Additions> {
         let additions = || self.additions().iter().map(|addition| addition.users().covers(user, range)).collect();
         self.readers.covers(user, range).then(additions)
-    }
-
-    /// Release 0.7.0 has not noted the rules of earlier versions, so those count as having had it.
-    fn has_had_read_rule_since(&self, version: u32, field: &str) -> bool {
-        let declared = &self.adding.earlier.declared;
-        let first = declared.range(..=version).next_back().map_or(version, |(first, _)| *first);
-        self.state_version == Some(version) || declared.range(first..).all(|(_, former)| former.readers.contains(field))
     }
 }
 

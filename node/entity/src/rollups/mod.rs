@@ -3,7 +3,6 @@
 
 mod calendar;
 mod checks;
-mod origin;
 mod selection;
 #[cfg(test)]
 mod tests;
@@ -22,13 +21,12 @@ use berth_types::rollup::{Definition, Last, Measure, Period, Skip, Slot, Sums, U
 
 pub use calendar::Calendar;
 pub use checks::Error;
-pub use origin::Origin;
 pub use selection::Selection;
 
 use crate::access::members;
 use crate::erased::{Kind, State};
 use crate::extract::{Fields, Paths};
-use crate::script::shown_slice;
+use crate::script::{shown_slice, state_version_of};
 
 /// One roll-up of a kind.
 #[derive(Clone, Debug)]
@@ -89,34 +87,26 @@ impl Declared {
         Some(self.join_group(id, fields))
     }
 
-    /// For each grouping field, whether a state as JSON lacks it. A stored null counts as a value.
-    pub fn lacking_in(&self, state: &[u8]) -> Vec<bool> {
-        let json = std::str::from_utf8(state).unwrap_or_default();
-        self.group_by.iter().map(|field| !index::is_built_in(field.name()) && !has_scalar(json, &field.path)).collect()
+    /// The group under which an event with this stored data is counted: these values, and for a script the state version that has
+    /// written the event (4, big-endian). End users get the sums of an earlier version only as far as it has shown them.
+    pub fn stored_group(values: Bytes, event_data: &[u8]) -> Bytes {
+        match state_version_of(event_data) {
+            Some(version) => [&values[..], &version.to_be_bytes()].concat().into(),
+            None => values,
+        }
     }
 
-    /// The group `stored`, with the values of `migrated` in the fields that are [lacking](Self::lacking_in).
-    pub fn completed(stored: &[u8], migrated: &[u8], lacking: &[bool]) -> Bytes {
-        let values = index::Value::elements(stored).zip(index::Value::elements(migrated)).zip(lacking);
-        let chosen = values.flat_map(|((old, new), is_lacking)| if *is_lacking { new } else { old });
-        chosen.copied().collect::<Vec<u8>>().into()
+    /// Divides a [stored group](Self::stored_group) into its values and its state version.
+    pub fn split<'a>(&self, group: &'a [u8]) -> (&'a [u8], Option<u32>) {
+        let length: usize = index::Value::elements(group).take(self.group_by.len()).map(<[u8]>::len).sum();
+        let (values, rest) = group.split_at(length.min(group.len()));
+        (values, rest.try_into().ok().map(u32::from_be_bytes))
     }
 
-    /// For each grouping field, whether it is [lacking](Self::lacking_in), and has a text that occurs nowhere in the past state.
-    pub fn new_texts(values: &[u8], lacking: &[bool], past: &[u8]) -> Vec<bool> {
-        let past = String::from_utf8_lossy(past);
-        let is_new = |value: &[u8]| {
-            let text = index::Value::from_bytes(value).and_then(|value| value.whole_text());
-            text.is_some_and(|text| !text.is_empty() && !past.contains(&Value::from(text).to_string()))
-        };
-        index::Value::elements(values).zip(lacking).map(|(value, is_lacking)| *is_lacking && is_new(value)).collect()
-    }
-
-    /// Divides a stored group into its values and its origin.
-    pub fn split<'a>(&self, group: &'a [u8]) -> (&'a [u8], Option<Origin>) {
-        let length = index::Value::elements(group).take(self.group_by.len()).map(<[u8]>::len).sum();
-        let (values, origin) = group.split_at(length);
-        (values, Origin::read(origin))
+    /// The fields in which the values of two groups differ.
+    pub fn differences<'a>(&'a self, one: &'a [u8], other: &'a [u8]) -> impl Iterator<Item = &'a str> {
+        let pairs = index::Value::elements(one).zip(index::Value::elements(other));
+        self.definition.group_by.iter().zip(pairs).filter(|(_, (one, other))| one != other).map(|(field, _)| &**field)
     }
 
     /// The fields for which the group has a text, each with that text.
@@ -212,14 +202,6 @@ fn read_number(unit: Unit, json: &str) -> Option<i128> {
         Unit::Float => !json.starts_with('"'),
     };
     if has_type { unit.parse(json) } else { None }
-}
-
-/// True if the field has a single value, or if it or an object around it is null.
-fn has_scalar(json: &str, path: &FieldPath) -> bool {
-    let found = path
-        .names()
-        .try_fold(json, |outer, name| if outer == "null" { Some(outer) } else { members::member(outer, name) });
-    found.is_some_and(|value| !value.starts_with(['{', '[']))
 }
 
 /// The JSON of a field, unless it is missing or null.

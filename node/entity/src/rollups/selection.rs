@@ -82,6 +82,11 @@ impl Selection {
         })
     }
 
+    /// The fields that have a condition.
+    pub fn filtered_fields(&self) -> impl Iterator<Item = &str> {
+        self.wanted.iter().filter(|(_, values)| values.is_some()).map(|(field, _)| field.as_str())
+    }
+
     /// The conditions that allow only one value.
     pub fn fixed(&self) -> Vec<Condition> {
         let single = self.wanted.iter().filter_map(|(field, values)| {

@@ -72,19 +72,14 @@ fn only_durations_keep_the_id() {
 }
 
 #[test]
-fn migrations_supply_only_lacking_fields() {
+fn groups_of_scripts_end_with_the_state_version() {
     let declared = declared(json!({ "groupBy": ["@tenant", "site"] })).unwrap();
-    let group = |state: &str| declared.group_of_json("acme/1", state.as_bytes()).unwrap();
-    let migrated = r#"{"site":"south"}"#;
-    for (stored, expected) in [
-        (r#"{"site":"north"}"#, r#"{"site":"north"}"#),
-        (r#"{"site":null}"#, r#"{"site":null}"#),
-        (r#"{"place":"north"}"#, migrated),
-        (r#"{"site":{"name":"north"}}"#, migrated),
-    ] {
-        let lacking = declared.lacking_in(stored.as_bytes());
-        assert_eq!(Declared::completed(&group(stored), &group(migrated), &lacking), group(expected), "{stored}");
-    }
+    let values = declared.group_of_json("acme/1", br#"{"site":"north"}"#).unwrap();
+    assert_eq!(declared.split(&Declared::stored_group(values.clone(), b"{}")), (&values[..], None));
+
+    let stored = Declared::stored_group(values.clone(), b"{}\0\x01\0\x02\x01\0\0\0");
+    assert_eq!(stored, [&values[..], b"\0\0\x01\x02"].concat());
+    assert_eq!(declared.split(&stored), (&values[..], Some(0x0102)));
 }
 
 #[test]

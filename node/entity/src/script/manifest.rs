@@ -13,10 +13,10 @@ use berth_types::schema::Schema;
 use super::evolution::{self, Inherited, Lineage};
 use super::sameness::{Stamp, hash_of_sources};
 use super::{
-    Change, Code, Deployment, Failure, Host, Modules, Origins, Place, RUNTIME, Terms, changes, interned, libraries,
-    short_hash,
+    Change, Code, Deployment, Failure, FormerVersions, Host, Modules, Origins, Place, RUNTIME, Terms, changes,
+    interned, libraries, short_hash,
 };
-use crate::access::{Earlier, Former, Names, ancestor_field, shown_path};
+use crate::access::{Earlier, Names, ancestor_field, shown_path};
 use crate::{Allow, Registry, Retention, Start, Unique, Who, violations};
 
 /// Limit on the kinds of a deployment.
@@ -105,9 +105,8 @@ pub struct Definition {
     /// Likewise for the additions of the rules for reading. Versions before the first entry have none.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) added_earlier: BTreeMap<u32, Vec<(Callers, Names)>>,
-    /// Likewise for what decides on the sums of roll-ups. Release 0.7.0 wrote none.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) declared_earlier: BTreeMap<u32, Former>,
+    #[serde(skip_serializing_if = "FormerVersions::is_empty")]
+    pub former_versions: FormerVersions,
     /// A hash of the source of the function `migrate`. Release 0.2.0 wrote none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) migrate_hash: Option<String>,
@@ -248,7 +247,7 @@ impl Manifest {
             all.extend(followed.map_err(refused)?);
             after.shown_earlier = before.shown_below(after.state_version);
             after.added_earlier = before.added_below(after.state_version);
-            after.declared_earlier = before.declared_below(after.state_version);
+            after.former_versions = FormerVersions::after(before, after.state_version);
             if after.state_version == before.state_version {
                 after.kept_fields.clone_from(&before.kept_fields);
             }
@@ -447,21 +446,6 @@ impl Definition {
         earlier
     }
 
-    /// The `declared_earlier` of the deployment that follows this one.
-    fn declared_below(&self, next_version: u32) -> BTreeMap<u32, Former> {
-        let mut earlier = self.declared_earlier.clone();
-        earlier.retain(|version, _| *version < next_version);
-        let reading = self.access.iter().filter(|rule| matches!(rule, Rule::Read { .. }));
-        let own = Former {
-            events: self.events.keys().chain(self.lineage.former_events.keys()).cloned().collect(),
-            readers: reading.flat_map(|rule| rule.callers().fields()).cloned().collect(),
-        };
-        if next_version > self.state_version && earlier.values().next_back() != Some(&own) {
-            earlier.insert(self.state_version, own);
-        }
-        earlier
-    }
-
     /// True if a rule for reading shows further fields or events.
     pub fn has_additions(&self) -> bool {
         self.additions().next().is_some()
@@ -478,7 +462,7 @@ impl Definition {
         let added = self.added_earlier.iter().map(|(version, rules)| {
             (*version, rules.iter().map(|(callers, names)| (callers.who(), names.clone())).collect())
         });
-        Earlier { shown: self.shown_earlier.clone(), added: added.collect(), declared: self.declared_earlier.clone() }
+        Earlier { shown: self.shown_earlier.clone(), added: added.collect(), declared: self.former_versions.clone() }
     }
 
     /// The fields of the state that unique values and access rules read.
@@ -552,7 +536,7 @@ impl Callers {
         }
     }
 
-    fn fields(&self) -> Vec<&String> {
+    pub(super) fn fields(&self) -> Vec<&String> {
         match self {
             Self::In(field) | Self::ClaimIn(_, field) => vec![field],
             Self::All(all) => all.iter().flat_map(Self::fields).collect(),

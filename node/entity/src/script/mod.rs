@@ -15,6 +15,7 @@ mod excerpt;
 mod expiry;
 mod failure;
 mod field_types;
+mod former;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod guard;
@@ -59,6 +60,7 @@ pub use engine::{
 pub use evolution::Terms;
 pub use expiry::Expiry;
 pub use failure::{Cause, Failure, Place};
+pub use former::FormerVersions;
 pub use history::{Entry, History};
 pub use host::{Attempt, Host, Incident};
 pub(crate) use kind::Stored;

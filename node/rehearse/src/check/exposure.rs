@@ -70,6 +70,7 @@ pub fn new_access(before: &Registry, after: &Registry, terms: &Terms) -> Vec<Cha
         let has_family = family.any(|other| terms.may_have_entities(other));
         let has_own = !is_new && terms.may_have_entities(kind);
 
+        changes.extend(rollups::closed(&earlier, &later).into_iter().map(|text| Change::warning(kind, text)));
         for exposure in between(&earlier, &later) {
             let has_entities = if exposure.reach == Reach::Family { has_family } else { has_own };
             let needs_consent = has_entities && exposure.reaches_stored_data(&earlier, &later, terms.is_rollback);

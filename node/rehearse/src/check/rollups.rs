@@ -23,6 +23,7 @@ pub(super) fn changes(
                 } else {
                     format!(", without {}", omitted.join(", and without "))
                 };
+                let ending = ending + &definitions.map_or_default(|(_, later)| later_fields(after, later));
                 format!(
                     "the roll-up {name:?} changes, and its present sums are dropped after a day. If it had the new declaration \
                      within the last day, as in a rollback, it gets those sums back. Otherwise it counts only the kept events \
@@ -56,7 +57,9 @@ pub(super) fn changes(
                  grouping fields. A rule on such a field also opens the sums of their time to those whom it no longer names"
             ),
         };
-        found.push((format!("shown-sums/{name}"), text));
+        let has_earlier = after.script.is_some() && after.state_version > 0;
+        let limit = if has_earlier { ". The sums of earlier state versions stay as closed as they were" } else { "" };
+        found.push((format!("shown-sums/{name}"), text + limit));
     }
     found
 }
@@ -85,23 +88,35 @@ fn omissions(before: &Outline, after: &Outline, old: &Definition, new: &Definiti
         }
     }
 
-    // A kind in Rust computes its past states anew. Those of a script have the fields of their time.
-    if after.script.is_some() && after.state_version > 0 {
-        for field in new.group_by.iter().filter(|field| !field.starts_with('@')) {
-            let is_known = old.group_by.contains(field) && before.state_version == after.state_version;
-            if !is_known {
-                found.push(format!(
-                    "events from before the state had {field:?}, unless a function `migrate` supplies it"
-                ));
-            }
-        }
-    }
-
     // Only a kind in Rust can convert its old events.
     if after.script.is_none() && !found.is_empty() {
         return vec![format!("{}, unless an alias or `upcast` converts them", found.join(", and without "))];
     }
     found
+}
+
+/// A sentence on the grouping fields that earlier state versions lacked. A kind in Rust computes its past states anew.
+fn later_fields(outline: &Outline, rollup: &Definition) -> String {
+    let Some(script) = &outline.script else { return String::new() };
+    let is_later = |field: &&String| script.former_versions.has_lacked(field);
+    let fields: Vec<String> = rollup.group_by.iter().filter(is_later).map(|field| format!("{field:?}")).collect();
+    if fields.is_empty() {
+        return String::new();
+    }
+    let fields = fields.join(" and ");
+    format!(". Events from before the state had {fields} count under the key null, also if the field had another name")
+}
+
+/// The sentences on the roll-ups that stay, and that end users can no longer read.
+pub(super) fn closed(before: &Outline, after: &Outline) -> Vec<String> {
+    let was_shown = |name: &String| before.rollups.get(name).is_some_and(|old| old.is_shown);
+    let closed = after.rollups.iter().filter(|(name, new)| was_shown(name) && !new.is_shown && after.has_readers());
+    let text = |name: &String| {
+        format!(
+            "end users can no longer read the roll-up {name:?}, because they do not see all its events and grouping fields"
+        )
+    };
+    closed.map(|(name, _)| text(name)).collect()
 }
 
 /// True if `one` keeps some period for longer.

@@ -293,7 +293,7 @@ async fn a_migration_hands_over_no_sums() {
     let cluster = deployed(ENERGY).await;
     report(&cluster, "meter/a", ["other", "old"], 1).await;
 
-    // The second roll-up also needs a field that only the migration supplies.
+    // The second roll-up also needs a field that past states lack.
     let rollups = format!(
         r#"{}, {{ ...{ENERGY}, name: "labels", groupBy: ["site", "label"] }}"#,
         ENERGY.replace("day:", r#"hour: "9d", day:"#)
@@ -309,7 +309,8 @@ async fn a_migration_hands_over_no_sums() {
         ("manager", "meter/energy", "&where=site:eq:north", 10),
         ("manager", "meter/energy", "&id=a", 10),
         ("server", "meter/energy", "&where=site:eq:other", 1),
-        ("server", "meter/labels", "&where=site:eq:other&where=label:eq:old", 1),
+        ("server", "meter/labels", "&where=site:eq:other&where=label:eq:old", 0),
+        ("server", "meter/labels", "&where=site:eq:other", 1),
         ("server", "meter/labels", "&where=site:eq:north&where=label:eq:old", 10),
     ] {
         assert_eq!(sum(&cluster, caller, rollup, parameters).await, Ok(expected), "{caller}: {rollup} {parameters}");
@@ -317,21 +318,26 @@ async fn a_migration_hands_over_no_sums() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_renaming_hands_over_no_sums() {
+async fn a_renamed_field_is_a_new_one() {
     let cluster = deployed(ENERGY).await;
-    report(&cluster, "meter/kept", ["north", ""], 1).await;
-    report(&cluster, "meter/sold", ["other", ""], 10).await;
+    report(&cluster, "meter/a", ["north", ""], 1).await;
 
-    // The rule that names the field comes only after the sums are filled.
-    let sale = edited(renaming(1, "site", "place"), "place: it.site", r#"place: "north""#);
-    deploy_with_consent(&cluster, edited(sale.clone(), r#"in: "place""#, r#"value: "admin""#)).await;
-    Caller(&cluster, "server").run("meter/sold/report", json!({ "wh": 100 })).await;
-    assert_eq!(sum(&cluster, "server", "meter/energy", "&where=place:eq:north").await, Ok(111));
+    let refusal = format!("{:?}", cluster.gateways[0].deploy(renaming(1, "site", "place")).await.unwrap_err());
+    assert!(refusal.contains("count under the key null"), "{refusal}");
+    deploy_with_consent(&cluster, renaming(1, "site", "place")).await;
+    Caller(&cluster, "server").run("meter/a/report", json!({ "wh": 10 })).await;
 
-    deploy_with_consent(&cluster, sale).await;
-    assert_eq!(sum(&cluster, "manager", "meter/energy", "&where=place:eq:north").await, Ok(101));
-    assert_eq!(sum(&cluster, "manager", "meter/energy", "&id=sold").await, Ok(100));
-    assert_eq!(sum(&cluster, "manager", "meter/energy", "&id=kept").await, Ok(1));
+    for (caller, parameters, expected) in [
+        ("server", "", 11),
+        ("server", "&group=place", 11),
+        ("server", "&where=place:eq:north", 10),
+        ("manager", "&where=place:eq:north", 10),
+        ("manager", "&id=a", 10),
+        ("moderator", "&id=a", 11),
+    ] {
+        assert_eq!(sum(&cluster, caller, "meter/energy", parameters).await, Ok(expected), "{caller}: {parameters}");
+        assert_eq!(is_complete(&cluster, caller, "meter/energy", parameters).await, expected == 11, "{parameters}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -387,7 +393,7 @@ async fn earlier_versions_give_only_what_they_have_shown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_label_from_a_migration_keeps_the_history() {
+async fn a_new_label_keeps_the_history() {
     let cluster = deployed(ENERGY).await;
     report(&cluster, "meter/a", ["north", ""], 1).await;
 
@@ -399,7 +405,7 @@ async fn a_label_from_a_migration_keeps_the_history() {
     deploy_with_consent(&cluster, edited(labelled, r#"name: "meter","#, members)).await;
     Caller(&cluster, "server").run("meter/a/report", json!({ "wh": 10 })).await;
 
-    for parameters in ["&where=site:eq:north&where=tariff:eq:flat", "&id=a"] {
+    for parameters in ["&where=site:eq:north&group=tariff", "&id=a"] {
         assert_eq!(sum(&cluster, "manager", "meter/energy", parameters).await, Ok(11), "{parameters}");
         assert!(is_complete(&cluster, "manager", "meter/energy", parameters).await, "{parameters}");
     }
@@ -455,22 +461,11 @@ async fn releases_need_consent_and_fill_scripts() {
         assert!(text.contains(part), "{rollups}: {text}");
     }
 
-    for (proposal, part) in [
-        (edited(release(ENERGY), "wh: t.integer()", "wh: t.decimal(2)"), "does not fit its new type"),
-        (renaming(1, "site", "place"), "without events from before the state had"),
-    ] {
-        let text = format!("{:?}", cluster.gateways[0].deploy(proposal).await.unwrap_err());
-        assert!(text.contains(part), "{text}");
-    }
+    let decimal = edited(release(ENERGY), "wh: t.integer()", "wh: t.decimal(2)");
+    let text = format!("{:?}", cluster.gateways[0].deploy(decimal).await.unwrap_err());
+    assert!(text.contains("does not fit its new type"), "{text}");
 
-    deploy_with_consent(&cluster, renaming(1, "site", "place")).await;
-    Caller(&cluster, "server").run("meter/a/report", json!({ "wh": 100 })).await;
-    assert_eq!(sum(&cluster, "manager", "meter/energy", "&where=place:eq:north").await, Ok(1));
-    assert_eq!(sum(&cluster, "manager", "meter/energy", "&where=place:eq:south").await, Ok(110));
-    assert!(is_complete(&cluster, "server", "meter/energy", "").await);
-
-    // This migration fails on the states of the first two readings.
-    deploy_with_consent(&cluster, renaming(2, "place", "spot")).await;
-    assert_eq!(sum(&cluster, "server", "meter/energy", "").await, Ok(100));
-    assert!(!is_complete(&cluster, "server", "meter/energy", "").await);
+    let hidden = edited(release(ENERGY), r#"name: "meter","#, r#"name: "meter", shownState: [],"#);
+    let text = format!("{:?}", cluster.gateways[0].deploy(hidden).await.unwrap());
+    assert!(text.contains("can no longer read the roll-up"), "{text}");
 }

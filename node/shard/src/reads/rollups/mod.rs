@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_node_entity::erased::Kind;
-use berth_node_entity::rollups::{self, Declared, Origin, Selection};
+use berth_node_entity::rollups::{self, Declared, Selection};
+use berth_node_entity::script::FormerVersions;
 use berth_node_storage::store;
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::Term;
@@ -39,6 +40,8 @@ pub struct Plan {
     pub(super) entity: Option<EntityKey>,
     /// The starts of the wanted periods.
     starts: Range<i64>,
+    /// For a read with conditions, the state version of a script, and those before it.
+    versions: Option<(u32, FormerVersions)>,
     user: Option<EndUser>,
     /// The time at which the read gives up.
     until: BootInstant,
@@ -94,7 +97,9 @@ impl Plan {
             Since::Time(millis) => declared.calendar.start(ask.period, millis),
             Since::Last(count) => declared.calendar.start_of_last(ask.period, count.min(Since::LAST_MAX), ask.before),
         };
-        Ok(Self { kind: kind.name(), declared, selection, entity, starts: first..ask.before, user, until })
+        let script = kind.script().filter(|_| !ask.conditions.is_empty());
+        let versions = script.map(|script| (kind.state_version(), script.definition().former_versions.clone()));
+        Ok(Self { kind: kind.name(), declared, selection, entity, starts: first..ask.before, versions, user, until })
     }
 
     pub fn empty_series(&self) -> Series {
@@ -189,10 +194,12 @@ impl Plan {
         match &self.entity {
             Some(entity) => scan.unsaved = counter.unsaved(entity).cloned().unwrap_or_default(),
             None => {
-                for (origin, written_micros) in mark.origins.iter().chain(counter.origins.iter()) {
-                    if visible.is_some_and(|visible| !visible.has_origin(origin)) {
-                        scan.hidden.insert(origin);
-                        scan.series.complete_from_micros = scan.series.complete_from_micros.max(written_micros);
+                for (version, written_micros) in mark.state_versions.0.iter().chain(&counter.state_versions.0) {
+                    if visible.is_some_and(|visible| !visible.has_version(*version)) {
+                        scan.hidden.insert(*version);
+                    }
+                    if scan.hidden.contains(version) || self.filters_by_later_field(*version) {
+                        scan.series.complete_from_micros = scan.series.complete_from_micros.max(*written_micros);
                     }
                 }
                 for range in &scan.ranges {
@@ -206,9 +213,15 @@ impl Plan {
         Ok(scan)
     }
 
-    /// Adds the sums of a group, if the read wants it and its origin is not hidden.
-    fn add_group(&self, series: &mut Series, hidden: &BTreeSet<Origin>, group: &[u8], slot: Slot, sums: &Sums) {
-        if hidden.is_empty() || self.declared.split(group).1.is_none_or(|origin| !hidden.contains(&origin)) {
+    /// True if a condition names a field that the states of this version lacked, as after a renaming.
+    fn filters_by_later_field(&self, version: u32) -> bool {
+        let Some((_, former)) = self.versions.as_ref().filter(|(present, _)| version < *present) else { return false };
+        self.selection.filtered_fields().any(|field| former.lacks_field(version, field))
+    }
+
+    /// Adds the sums of a group, if the read wants it and its state version is not hidden.
+    fn add_group(&self, series: &mut Series, hidden: &BTreeSet<u32>, group: &[u8], slot: Slot, sums: &Sums) {
+        if hidden.is_empty() || self.declared.split(group).1.is_none_or(|version| !hidden.contains(&version)) {
             self.selection.add(series, group, slot, sums);
         }
     }

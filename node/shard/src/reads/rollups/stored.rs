@@ -5,7 +5,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_node_entity::rollups::Origin;
 use berth_node_storage::store::{Store, Table};
 use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
@@ -27,8 +26,8 @@ pub(super) struct Scan {
     pub(super) ranges: Vec<Range<Slot>>,
     /// Those of them whose groups are missing.
     pub(super) ungrouped: BTreeSet<Slot>,
-    /// For a read of groups, the origins whose sums the end user does not get.
-    pub(super) hidden: BTreeSet<Origin>,
+    /// For a read of groups, the state versions whose sums the end user does not get.
+    pub(super) hidden: BTreeSet<u32>,
     /// For a read of one entity, its sums that the series does not have yet.
     pub(super) unsaved: Unsaved,
     source: Source,

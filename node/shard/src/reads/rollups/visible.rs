@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use berth_node_entity::access::Range;
-use berth_node_entity::rollups::Origin;
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::access::Additions;
 use berth_shared::protocol::message::Consistency;
@@ -51,8 +50,8 @@ impl Visible {
     }
 
     /// For a read of groups. The verdict does not depend on the values in any group, so it tells nothing about hidden ones.
-    pub(super) fn has_origin(&self, origin: Origin) -> bool {
-        self.plan.selection.alternatives().iter().all(|fixed| self.covers(fixed, Some(origin)))
+    pub(super) fn has_version(&self, state_version: u32) -> bool {
+        self.plan.selection.alternatives().iter().all(|fixed| self.covers(fixed, Some(state_version)))
     }
 
     /// For a read of one entity. If its kind hides past states, the user gets the present group, and those that it could also read as
@@ -64,22 +63,23 @@ impl Visible {
 
         let (access, declared) = (&self.user.access, &self.plan.declared);
         let rollup = &declared.definition;
-        let (values, origin) = declared.split(group);
-        let is_present = self.present.as_deref() == Some(values)
-            && !origin.is_some_and(|origin| access.has_new_readers(rollup, origin));
+        let (values, version) = declared.split(group);
+        let is_present = self.present.as_ref().is_some_and(|present| {
+            declared.differences(present, values).all(|field| access.is_later_label(field, version))
+        });
         let is_open = access.shows_past() || !declared.reads_state() || is_present;
-        let is_shown = is_open && self.additions.is_some_and(|additions| access.shows_sums(additions, rollup, origin));
+        let is_shown = is_open && self.additions.is_some_and(|additions| access.shows_sums(additions, rollup, version));
 
-        let verdict = is_shown || self.covers(&declared.texts_in(values), origin);
+        let verdict = is_shown || self.covers(&declared.texts_in(values), version);
         self.verdicts.insert(Bytes::copy_from_slice(group), verdict);
         verdict
     }
 
     /// True if a rule gives the user the groups whose fields have these texts.
-    fn covers(&self, texts: &[(String, String)], origin: Option<Origin>) -> bool {
+    fn covers(&self, texts: &[(String, String)], state_version: Option<u32>) -> bool {
         let fixed: Vec<(&str, &str)> = texts.iter().map(|(field, text)| (field.as_str(), text.as_str())).collect();
         let range = Range { fixed: &fixed, ancestors: &self.ancestors };
-        self.user.access.shows_sums_in(self.user.user(), &range, &self.plan.declared.definition, origin)
+        self.user.access.shows_sums_in(self.user.user(), &range, &self.plan.declared.definition, state_version)
     }
 
     async fn judge_entity(&mut self, reader: &Reader, key: &EntityKey) -> Result<(), Error> {

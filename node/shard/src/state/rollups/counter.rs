@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use berth_node_entity::erased::{Kind, State};
-use berth_node_entity::rollups::{Declared, Origin};
+use berth_node_entity::rollups::Declared;
 use berth_node_storage::record::is_tombstone;
 use berth_node_storage::store::StoredEvent;
 use berth_shared::ids::Version;
@@ -15,7 +15,7 @@ use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::rollup::{Slot, Sums};
 
-use super::origins::Origins;
+use super::marks::StateVersions;
 use super::unsaved::{Cell, Unsaved};
 
 /// Unsaved sums of this size are saved at once. At twice as much, further events wait in their histories.
@@ -35,7 +35,7 @@ pub(crate) struct Counter {
     /// As in the mark, for the events that this owner could not count.
     pub(crate) complete_from_micros: u64,
     /// As in the mark, for the events that this owner has counted.
-    pub(crate) origins: Origins,
+    pub(crate) state_versions: StateVersions,
     /// True while sums have left `unsaved`, and are not known to be in the store.
     pub(crate) is_saving: bool,
     /// True if some entity has run out of room since the job has looked.
@@ -92,7 +92,7 @@ impl Counter {
             declared,
             ungrouped,
             complete_from_micros: 0,
-            origins: Origins::default(),
+            state_versions: StateVersions::default(),
             is_saving: false,
             wants_save: false,
             unsaved: BTreeMap::new(),
@@ -278,7 +278,7 @@ impl Counter {
         state: Option<&State>,
     ) -> Option<Unsaved> {
         let group = match events.iter().find(|event| self.declared.counts(&event.event_type)) {
-            Some(event) => Origin::group(Origin::of_event(&event.data), self.declared.group(kind, key.id(), state)?),
+            Some(event) => Declared::stored_group(self.declared.group(kind, key.id(), state)?, &event.data),
             None => Bytes::new(),
         };
         let cells = self.unsaved.get(key).map_or(0, |unsaved| unsaved.cells.len());
@@ -302,8 +302,8 @@ impl Counter {
         self.wants_save |= unsaved.is_full_with(unsaved.cells.len()) || self.bytes >= SAVE_BYTES;
 
         for cell in &counted.cells {
-            if let (_, Some(origin)) = self.declared.split(&cell.group) {
-                self.origins.note(origin, cell.own.written_micros);
+            if let (_, Some(version)) = self.declared.split(&cell.group) {
+                self.state_versions.note(version, cell.own.written_micros);
             }
         }
         if let Some(groups) = &mut self.groups {

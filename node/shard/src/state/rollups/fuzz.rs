@@ -1,9 +1,6 @@
 //! Fuzz entry point for the rows of roll-ups, and for the numbers in events; see `loadtests/fuzz`. It panics when an invariant is
 //! violated.
 
-use bytes::Bytes;
-
-use berth_node_entity::rollups::Origin;
 use berth_shared::rollup::Unit;
 
 use super::rows::{Cursor, EntitySums, read_sums, write_sums};
@@ -23,9 +20,6 @@ pub fn rows(data: &[u8]) {
     if let Some((kind, marks)) = Marks::read(b"\x01rollups/meter", data) {
         let change = marks.row(&kind);
         assert_eq!(change.row.and_then(|row| Marks::read(&change.key, &row)).map_or_default(|(_, again)| again), marks);
-    }
-    if let Some(origin) = Origin::read(data) {
-        assert_eq!(Origin::read(&Origin::group(Some(origin), Bytes::new())), Some(origin));
     }
     if let Some((start, rest)) = keys::split(&[], data) {
         assert_eq!(keys::join(&[], start, rest), data);

@@ -8,7 +8,7 @@
 //! | `RollupCursor` | id (8), entity |
 //! | `RollupErasure` | entity |
 //!
-//! A group is the values of its fields, and for a script its [origin](berth_node_entity::rollups::Origin).
+//! A group is the values of its fields, and for a script the state version that has written its events (4).
 //!
 //! The period is 0 for skipped events. All that precedes the start is the *head* of a key, and all that follows is its *rest*.
 

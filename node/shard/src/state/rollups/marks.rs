@@ -16,7 +16,6 @@ use berth_shared::part::Part;
 use berth_shared::rollup::{Period, millis_before};
 
 use super::keys;
-use super::origins::Origins;
 use crate::state::agenda::entity_of;
 
 /// Rows that no owner has declared for this long are dropped, be it a whole roll-up or the periods beyond a shorter `keep`.
@@ -48,13 +47,17 @@ pub(crate) struct Mark {
     gaps: BTreeMap<Period, Gap>,
     /// Events that were written until this time may be missing in any period.
     pub(crate) complete_from_micros: u64,
-    #[serde(skip_serializing_if = "Origins::is_empty")]
-    pub(crate) origins: Origins,
+    #[serde(skip_serializing_if = "StateVersions::is_empty")]
+    pub(crate) state_versions: StateVersions,
     /// The time since which owners have not declared it.
     pub(crate) unused_since: Option<i64>,
     /// True once its rows are being removed. A new declaration then waits, and starts afresh.
     pub(crate) is_dropped: bool,
 }
+
+/// The state versions of a script that have written the counted events, each with the time of its last one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StateVersions(pub(crate) BTreeMap<u32, u64>);
 
 /// A shorter `keep` that is declared, and not in effect yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -144,7 +147,7 @@ impl Marks {
         for added in other.0 {
             let own = self.entry(added.id);
             own.complete_from_micros = own.complete_from_micros.max(added.complete_from_micros);
-            own.origins.merge(&added.origins);
+            own.state_versions.merge(&added.state_versions);
             own.is_dropped |= added.is_dropped;
             for (period, keep) in added.keep {
                 own.keep.entry(period).and_modify(|own| *own = keep.min(*own)).or_insert(keep);
@@ -229,6 +232,21 @@ impl Mark {
     }
 }
 
+impl StateVersions {
+    pub(crate) fn note(&mut self, version: u32, written_micros: u64) {
+        let last = self.0.entry(version).or_default();
+        *last = written_micros.max(*last);
+    }
+
+    pub(crate) fn merge(&mut self, other: &Self) {
+        other.0.iter().for_each(|(version, written_micros)| self.note(*version, *written_micros));
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
 fn is_past_grace(since_millis: i64, now_millis: i64) -> bool {
     since_millis <= millis_before(now_millis, UNUSED_MILLIS_MAX)
 }
@@ -249,7 +267,7 @@ mod tests {
 
     #[test]
     fn stored_marks_keep_their_meaning() {
-        let row = br#"[{"id":7,"keep":{"hour":5},"shortenings":{"hour":{"keep":1,"since":6}},"gaps":{"hour":{"before":-2,"untilMicros":8}},"completeFromMicros":3,"origins":[[{"version":1,"supplier":2,"supplied":3,"newTexts":2},9]],"unusedSince":4,"isDropped":false}]"#;
+        let row = br#"[{"id":7,"keep":{"hour":5},"shortenings":{"hour":{"keep":1,"since":6}},"gaps":{"hour":{"before":-2,"untilMicros":8}},"completeFromMicros":3,"stateVersions":{"1":9},"unusedSince":4,"isDropped":false}]"#;
         let (kind, marks) = Marks::read(b"\x01rollups/meter", row).unwrap();
         assert_eq!(marks.row(&kind).row.unwrap(), row[..]);
 

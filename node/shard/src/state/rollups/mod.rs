@@ -6,7 +6,6 @@ mod counter;
 pub mod fuzz;
 pub(crate) mod keys;
 mod marks;
-mod origins;
 pub(crate) mod rows;
 mod tail;
 mod unsaved;

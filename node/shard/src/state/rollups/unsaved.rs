@@ -24,7 +24,7 @@ pub(crate) struct Unsaved {
     pub(crate) since_micros: Option<u64>,
     pub(crate) cells: Vec<Cell>,
     pub(crate) turns: Vec<Turn>,
-    /// The time of the last event that was removed before it could be counted, or whose group is unknown; 0 if there is none.
+    /// The time of the last event that was removed before it could be counted; 0 if there is none.
     pub(crate) lost_micros: u64,
 }
 
@@ -59,12 +59,6 @@ impl Unsaved {
         for slot in slots {
             self.add(slot, group, &own);
         }
-    }
-
-    /// Passes over the next event, which should count.
-    pub(crate) fn lose(&mut self, event: &StoredEvent) {
-        self.version = event.version;
-        self.lost_micros = event.time_micros;
     }
 
     /// Adds the events that follow.

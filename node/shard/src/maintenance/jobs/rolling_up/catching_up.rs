@@ -1,13 +1,10 @@
 //! Counts events from their histories, if they were not counted when they were applied. That fills a new roll-up, and repeats
 //! what an earlier owner has not saved.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 
 use berth_node_entity::erased::{Kind, State};
-use berth_node_entity::rollups::{Declared, Origin};
-use berth_node_entity::script::{Host, Pace};
+use berth_node_entity::rollups::Declared;
 use berth_node_storage::record::is_tombstone;
 use berth_node_storage::store::{self, Span, StoredEvent};
 use berth_shared::ids::Version;
@@ -29,8 +26,6 @@ const ENTITIES_MAX: usize = 128;
 const ENTITIES_AT_ONCE: usize = 8;
 /// Events of one entity per step. The last command may add more.
 const PAGE_EVENTS: usize = 512;
-/// A step reads no further command of an entity once `migrate` has taken this long for its past states.
-const MIGRATING_MAX: Duration = Duration::from_millis(20);
 
 #[derive(Default)]
 pub(super) struct CatchingUp {
@@ -94,8 +89,7 @@ async fn catch_up(writer: &Writer, id: u64, key: &EntityKey) -> Result<(), Wait>
     let entity = key.clone();
     let count = move || {
         let _note = note_reading(&entity);
-        let history =
-            History { kind: &*kind, declared: &declared, id: entity.id(), migrated: None, migrating: Duration::ZERO };
+        let history = History { kind: &*kind, declared: &declared, id: entity.id() };
         running::within(&entity, || history.count(state?, events, Unsaved::after(base), cells))
     };
     let mut counted = shard.blocking(count).await;
@@ -147,23 +141,12 @@ struct History<'a> {
     kind: &'a dyn Kind,
     declared: &'a Declared,
     id: &'a str,
-    /// The last state of another version, as that version and its JSON, with its group.
-    migrated: Option<((u32, Bytes), Group)>,
-    /// The time that `migrate` has taken.
-    migrating: Duration,
-}
-
-#[derive(Clone)]
-enum Group {
-    Known(Bytes),
-    /// The state is of another version and lacks a grouping field, and `migrate` fails for it.
-    Unknown,
 }
 
 impl History<'_> {
     /// Counts the events that follow `state`, as far as there is room beside so many other cells. `None` if they cannot be read.
     fn count(
-        mut self,
+        &self,
         mut state: State,
         mut events: Vec<StoredEvent>,
         mut counted: Unsaved,
@@ -182,18 +165,12 @@ impl History<'_> {
                 if !event.is_beginning() && !event.is_undeletion() {
                     summary::upcast(self.kind, event).ok()?;
                 }
-                let counts = self.declared.counts(&event.event_type);
-                if counts && group.is_none() {
-                    group = Some(self.group(&state, Origin::of_event(&event.data))?);
+                if group.is_none() && self.declared.counts(&event.event_type) {
+                    // A past state is not migrated, so a migration regroups nothing.
+                    let values = self.declared.group(self.kind, self.id, Some(&state))?;
+                    group = Some(Declared::stored_group(values, &event.data));
                 }
-                match &group {
-                    Some(Group::Known(group)) => counted.count(self.declared, event, group),
-                    Some(Group::Unknown) if counts => counted.lose(event),
-                    _ => counted.count(self.declared, event, &Bytes::new()),
-                }
-            }
-            if self.migrating >= MIGRATING_MAX {
-                break;
+                counted.count(self.declared, event, group.as_ref().unwrap_or(&Bytes::new()));
             }
             state = self.replay(state, &command[living..])?;
         }
@@ -203,41 +180,5 @@ impl History<'_> {
     /// Folds the events, if groups need the state.
     fn replay(&self, state: State, events: &[StoredEvent]) -> Option<State> {
         if self.declared.reads_state() { summary::replay(self.kind, state, events).ok() } else { Some(state) }
-    }
-
-    /// The group that a state had in its time. Only a field that a script's past state lacks comes from `migrate`, because a
-    /// migration that changes an entity's owner must not hand over its past sums. `None` if the state cannot be read now.
-    fn group(&mut self, state: &State, origin: Option<Origin>) -> Option<Group> {
-        let kind = self.kind;
-        let own = self.declared.group(kind, self.id, Some(state))?;
-        let Some(script) = kind.script().filter(|script| script.is_outdated(state)) else {
-            return Some(Group::Known(Origin::group(origin, own)));
-        };
-        let past = kind.served_json(state).ok()?;
-        let lacking = self.declared.lacking_in(&past);
-        if !lacking.contains(&true) {
-            return Some(Group::Known(Origin::group(origin, own)));
-        }
-
-        let stored = (kind.version_of(state), kind.state_json(state).ok()?);
-        if let Some((_, group)) = self.migrated.as_ref().filter(|(known, _)| *known == stored) {
-            return Some(group.clone());
-        }
-
-        let (result, time) = Host::measure(Pace::Slow, || script.migrate(state));
-        self.migrating += time;
-        let group = match result {
-            Ok(accepted) => {
-                let migrated = self.declared.group(kind, self.id, Some(&accepted.state))?;
-                let values = Declared::completed(&own, &migrated, &lacking);
-                let new_texts = Declared::new_texts(&values, &lacking, &past);
-                let origin = origin.map(|origin| origin.with_supplied(kind.state_version(), &lacking, &new_texts));
-                Group::Known(Origin::group(origin, values))
-            }
-            Err(error) if error.is_passing() => return None,
-            Err(_) => Group::Unknown,
-        };
-        self.migrated = Some((stored, group.clone()));
-        Some(group)
     }
 }

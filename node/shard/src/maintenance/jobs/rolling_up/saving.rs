@@ -79,7 +79,7 @@ fn take(shard: &Shard, id: u64, after: Option<&EntityKey>) -> Option<Taken> {
     let mut marks = saved.clone();
     let mark = marks.entry(id);
     mark.complete_from_micros = mark.complete_from_micros.max(counter.complete_from_micros);
-    mark.origins.merge(&counter.origins);
+    mark.state_versions.merge(&counter.state_versions);
     Some(Taken { entities, ungrouped, marks: (marks != *saved).then(|| marks.row(counter.kind)) })
 }
 
