@@ -14,6 +14,7 @@ import threading
 import unittest
 import zipfile
 from pathlib import Path
+from unittest import mock
 
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE))
@@ -119,6 +120,22 @@ class Packages(unittest.TestCase):
             with tarfile.open(path) as tar:
                 found += [tar.extractfile(name).read() for name in tar.getnames() if "NOTICES" in name]
         self.assertEqual([b"Crate: tokio " in text and b"quickjs/LICENSE" in text for text in found], [True] * 4)
+
+    def test_an_image_has_its_libraries_where_the_loader_looks(self):
+        folder = self.folder / "unusual"
+        folder.mkdir()
+        subprocess.run(["cc", "-shared", "-x", "c", "/dev/null", "-o", folder / "libown.so"], check=True)
+        linking = [f"-L{folder}", "-Wl,--no-as-needed", "-lown"]
+        subprocess.run(["cc", "-x", "c", "-", *linking, "-o", folder / "berth"], input=SOURCE, text=True, check=True)
+
+        with mock.patch.dict(os.environ, LD_LIBRARY_PATH=str(folder)):
+            self.assertEqual(self.pack("image", "unusual", "unusual.tar", "--only", "berth").stderr, "")
+
+        with tarfile.open(self.folder / "unusual.tar") as image:
+            (name,) = json.load(image.extractfile("manifest.json"))[0]["Layers"]
+            with tarfile.open(fileobj=image.extractfile(name)) as layer:
+                places = {path.name: path.parent for path in map(Path, layer.getnames())}
+        self.assertEqual(places["libown.so"], places["libc.so.6"])
 
     def test_a_dynamic_program_is_not_called_portable(self):
         for what in ("wheel", "npm"):
