@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use berth_node_shard::state::incarnation::is_of_earlier_incarnation;
 use berth_shared::ids::{LogId, NodeId, ReplicaId, ShardId, Term};
 use berth_shared::protocol::peer::{self, Reply};
-use berth_shared::round_trip::ELECTION_TIMEOUT;
+use berth_shared::round_trip::{ELECTION_TIMEOUT, TimeLimit};
 use berth_shared::seam::{BootInstant, Seams};
 
 use super::check::{self, Ours};
@@ -33,6 +33,8 @@ use super::{PROMISE_MIN, RaftOf, Runtime, Types, from_raft, snapshot};
 const INBOX_MAX: usize = 512;
 /// Limit of messages that were handed over and have no answer yet.
 const ANSWERING_MAX: usize = 512;
+/// Limit on the wait for the comparison with the first leader, once per start of a replica.
+const COMPARISON_MAX: TimeLimit = TimeLimit::from_millis(500).plus_trips(4);
 
 /// A message, and the way to answer it.
 pub(super) struct Arrived {
@@ -60,6 +62,8 @@ pub(super) struct Inbox<R: Runtime> {
     pub(super) is_blank: bool,
     /// True if this replica was started with data, and no leader has written to it since.
     pub(super) is_as_started: bool,
+    /// True once this replica has tried to compare its newest events with those of a leader.
+    pub(super) is_compared: bool,
     pub(super) heard: Arc<Heard>,
     pub(super) writes: Writes,
     pub(super) last_copy: Arc<LastCopy>,
@@ -149,12 +153,36 @@ impl<R: Runtime> Inbox<R> {
             tokio::select! {
                 biased;
                 arrived = inbox.recv(), if answering.len() < ANSWERING_MAX => match arrived {
-                    Some(arrived) => answering.extend(self.take(arrived)),
+                    Some(arrived) => {
+                        if let Some(leader) = self.leader_to_compare(&arrived) {
+                            // If the leader lacks events, `take` refuses this message and all later ones.
+                            let limit = self.seams.time(COMPARISON_MAX);
+                            let last_copy = self.last_copy.clone();
+                            let spawner = self.seams.spawner;
+                            spawner.timeout(limit, last_copy.is_covered_by(leader)).await;
+                        }
+                        answering.extend(self.take(arrived));
+                    }
                     None => return,
                 },
                 Some(()) = answering.next(), if !answering.is_empty() => {}
             }
         }
+    }
+
+    /// The sender of the first append since the start, if it has committed entries of its term without this replica.
+    ///
+    /// A node on an older copy of its disk may have elected a second leader in a term while this replica was away. The log ids of
+    /// both histories then match, and only their events differ.
+    fn leader_to_compare(&mut self, arrived: &Arrived) -> Option<NodeId> {
+        if !self.is_as_started || self.is_compared || arrived.is_for_other {
+            return None;
+        }
+        let Ok(Request::Append(append)) = peer::decode::<Request<'_>>(&arrived.message) else { return None };
+
+        let term = append.vote.term;
+        self.is_compared = term >= self.known && append.committed.is_some_and(|committed| committed.term == term);
+        if self.is_compared { arrived.from } else { None }
     }
 
     /// Checks a message, and hands it over to the library. The returned future sends the answer.

@@ -1,8 +1,9 @@
 //! Keeps a replica that has the last copy of acknowledged writes. That happens only if the others have elected a leader while one of
 //! them ran on an older copy of its disk.
 //!
-//! Lost writes are the end of this replica's history. So before it is deleted, replaced by a snapshot or made a member again, it
-//! asks the leader for its own newest events. If one is missing there, it follows nobody any more, and operators are told.
+//! Lost writes are the end of this replica's history. So before it is deleted, replaced by a snapshot or made a member again, and
+//! when it returns to a working group, it asks the leader for its own newest events. If one is missing there, it follows nobody any
+//! more, and operators are told.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -189,6 +189,33 @@ async fn a_node_that_the_copy_outvotes_says_that_it_has_the_writes() {
         .await;
 }
 
+/// Both histories begin with one election, so their log ids match. The first node keeps its votes while it is away.
+#[tokio::test(start_paused = true)]
+async fn the_last_copy_is_found_in_a_repeated_term() {
+    let mut cluster = Cluster::start(3, |_| {}).await;
+    cluster.stop(1).await;
+    cluster.stop(0).await;
+    cluster.stop(2).await;
+    let copy = cluster.machines[2].disk.process_killed();
+
+    cluster.run(0).await.unwrap();
+    cluster.run(2).await.unwrap();
+    write_all(&cluster, "lost").await;
+    cluster.stop(0).await;
+    cluster.stop(2).await;
+
+    cluster.machines[2].disk = copy;
+    cluster.run(1).await.unwrap();
+    cluster.run(2).await.unwrap();
+    write_all(&cluster, "other").await;
+    write_all(&cluster, "further").await;
+
+    cluster.run(0).await.unwrap();
+    cluster
+        .until("it says so", async || notices(&cluster).await.contains("has acknowledged writes that the owner lacks"))
+        .await;
+}
+
 /// The other two go on without the writes, for so long that the node is replaced or the log is purged.
 #[tokio::test(start_paused = true)]
 async fn the_last_copy_outlasts_replacement_and_snapshots() {
