@@ -62,8 +62,6 @@ pub(super) struct Inbox<R: Runtime> {
     pub(super) is_blank: bool,
     /// True if this replica was started with data, and no leader has written to it since.
     pub(super) is_as_started: bool,
-    /// True once this replica has tried to compare its newest events with those of a leader.
-    pub(super) is_compared: bool,
     pub(super) heard: Arc<Heard>,
     pub(super) writes: Writes,
     pub(super) last_copy: Arc<LastCopy>,
@@ -90,6 +88,8 @@ pub(super) struct Heard {
     superseded_by: Mutex<Option<NodeId>>,
     /// True once a leader has lacked entries that this replica knows to be committed.
     pub(super) is_contradicted: AtomicBool,
+    /// True once this replica has tried to compare its newest events with those of a leader.
+    is_compared: AtomicBool,
     /// Staleness bounds that leaders have sent.
     pub(super) bounds: StalenessBounds,
 }
@@ -174,15 +174,15 @@ impl<R: Runtime> Inbox<R> {
     ///
     /// A node on an older copy of its disk may have elected a second leader in a term while this replica was away. The log ids of
     /// both histories then match, and only their events differ.
-    fn leader_to_compare(&mut self, arrived: &Arrived) -> Option<NodeId> {
-        if !self.is_as_started || self.is_compared || arrived.is_for_other {
+    fn leader_to_compare(&self, arrived: &Arrived) -> Option<NodeId> {
+        if !self.is_as_started || arrived.is_for_other {
             return None;
         }
         let Ok(Request::Append(append)) = peer::decode::<Request<'_>>(&arrived.message) else { return None };
 
         let term = append.vote.term;
-        self.is_compared = term >= self.known && append.committed.is_some_and(|committed| committed.term == term);
-        if self.is_compared { arrived.from } else { None }
+        let is_working = term >= self.known && append.committed.is_some_and(|committed| committed.term == term);
+        arrived.from.filter(|_| is_working && !self.heard.is_compared.swap(true, Ordering::Relaxed))
     }
 
     /// Checks a message, and hands it over to the library. The returned future sends the answer.

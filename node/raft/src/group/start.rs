@@ -82,7 +82,6 @@ impl<R: Runtime> RaftGroup<R> {
             known,
             is_blank,
             is_as_started: !is_blank && !is_renewed,
-            is_compared: false,
             heard: heard.clone(),
             writes: Writes::default(),
             last_copy: last_copy.clone(),
