@@ -72,16 +72,19 @@ fn check(definition: &Definition, description: &Value) -> Result<Declared, Strin
         paths.add(&field.path.steps().collect::<Vec<_>>(), slot);
     }
     let definition = Definition { time_zone: time_zone.to_owned(), ..definition.clone() };
-    let id = id(&definition, &description["kind"], &numbers);
+    let id = id(&definition, &description["kind"], &numbers, &group_by);
     Ok(Declared { definition, id, calendar, time, numbers, group_by, paths })
 }
 
 /// Stored keys begin with the id, so this calculation never changes.
-fn id(definition: &Definition, kind: &Value, numbers: &[(FieldPath, Unit)]) -> u64 {
-    let Definition { name, events, time, group_by, time_zone, keep, .. } = definition;
+fn id(definition: &Definition, kind: &Value, numbers: &[(FieldPath, Unit)], group_by: &[TypedField]) -> u64 {
+    let Definition { name, events, time, time_zone, keep, .. } = definition;
     let mut events: Vec<&String> = events.iter().collect();
     events.sort_unstable();
     let numbers: Vec<_> = numbers.iter().map(|(path, unit)| (path.as_str(), unit.scale())).collect();
+    let stored_name =
+        |field: &TypedField| field.collation().map_or(field.name().to_owned(), |it| it.name(field.name()));
+    let group_by: Vec<String> = group_by.iter().map(stored_name).collect();
     let periods: Vec<_> = keep.keys().collect();
     xxh3_64(json!([kind, name, events, time, numbers, group_by, time_zone, periods]).to_string().as_bytes())
 }

@@ -149,7 +149,10 @@ impl Declared {
             if let Some(text) = part_of_id {
                 fields.set(slot, &Scalar::Text(text.into()));
             }
-            group.extend_from_slice(fields.get(slot));
+            match respelled(field, fields.get(slot)) {
+                Some(value) => group.extend_from_slice(value.as_bytes()),
+                None => group.extend_from_slice(fields.get(slot)),
+            }
         }
         group.into()
     }
@@ -189,6 +192,13 @@ impl Declared {
         }
         Ok(measures)
     }
+}
+
+/// The one spelling that groups have for a time or a decimal, so that equal values are one key. `None` for other values.
+fn respelled(field: &TypedField, value: &[u8]) -> Option<index::Value> {
+    let collation = field.collation()?;
+    index::Value::from_bytes(value)?.whole_text()?;
+    Some(index::Value::from_json(&collation.shown(&collation.apply(value))))
 }
 
 /// `None` unless the value has this type. An event from before a change of the type would otherwise be rounded, or count in

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use berth_types::index::{Condition, Operator, Value};
 use berth_types::rollup::{Columns, Period, Series, Slot, Sums};
 
-use super::Declared;
+use super::{Declared, respelled};
 
 /// Limit on the combinations of the values in all conditions.
 const COMBINATIONS_MAX: usize = 256;
@@ -42,8 +42,10 @@ impl Selection {
         let mut wanted: Vec<_> = definition.group_by.iter().map(|field| (field.clone(), None)).collect();
         for (field, operands) in conditions {
             let place = place_of(field)?;
-            let parsed = operands.iter().map(|operand| declared.group_by[place].parse_condition(Operator::Eq, operand));
-            let values = parsed.map(|condition| condition.map(|it| it.value)).collect::<Result<BTreeSet<_>, _>>()?;
+            let typed = &declared.group_by[place];
+            let key_of = |condition: Condition| respelled(typed, condition.value.as_bytes()).unwrap_or(condition.value);
+            let parsed = operands.iter().map(|operand| typed.parse_condition(Operator::Eq, operand).map(key_of));
+            let values = parsed.collect::<Result<BTreeSet<_>, _>>()?;
             if wanted[place].1.replace(values).is_some() {
                 return Err(format!("there are two conditions on {field:?}; list its values in one, with in"));
             }

@@ -22,7 +22,12 @@ fn description() -> Value {
         "phases": { "type": "array", "items": typed("integer") },
     }));
     let events = json!({ "reported": reported, "fixed": object(json!({ "wh": typed("number") })) });
-    json!({ "kind": "meter", "state": object(json!({ "site": typed("string") })), "events": events })
+    let state = object(json!({
+        "site": typed("string"),
+        "tariff": { "type": "string", "x-berth-decimal": 2 },
+        "since": { "type": "string", "format": "date-time" },
+    }));
+    json!({ "kind": "meter", "state": state, "events": events })
 }
 
 /// `changes` replaces members of a valid definition.
@@ -69,6 +74,22 @@ fn only_durations_keep_the_id() {
     assert_eq!(id(json!({ "numbers": ["cost"], "groupBy": ["site"] })), xxhash_rust::xxh3::xxh3_64(spelled.as_bytes()));
     assert_eq!(id(json!({})), id(json!({ "keep": { "minute": 2 * DAY, "day": DAY }, "ahead": 0, "timeZone": "utc" })));
     assert_ne!(id(json!({})), id(json!({ "keep": { "day": DAY } })));
+}
+
+#[test]
+fn equal_decimals_and_times_are_one_key() {
+    for (field, spellings) in
+        [("tariff", ["0.30", "0.3"]), ("since", ["2027-01-09T00:00:00.000Z", "2027-01-09T01:00:00+01:00"])]
+    {
+        let declared = declared(json!({ "groupBy": [field] })).unwrap();
+        let group = |text: &str| declared.group_of_json("a", json!({ field: text }).to_string().as_bytes()).unwrap();
+        assert_eq!(declared.texts_in(&group(spellings[1])), [(field.to_owned(), spellings[0].to_owned())]);
+
+        for text in spellings {
+            let selection = Selection::new(&declared, Period::Day, &[(field.to_owned(), vec![text.to_owned()])], &[]);
+            assert_eq!(selection.unwrap().prefixes(), [group(spellings[0])], "{text}");
+        }
+    }
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use berth_types::field_path::FieldPath;
-use berth_types::index;
+use berth_types::index::{self, TypedField};
 use berth_types::schema::{Forms, Schema};
 
 use super::Definition;
@@ -23,8 +23,8 @@ pub struct FormerVersions(BTreeMap<u32, Version>);
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct Version {
-    /// The fields that its states may have, each as names that are joined by dots.
-    fields: BTreeSet<String>,
+    /// The fields that its states may have, each as names that are joined by dots, with the types of its single values.
+    fields: BTreeMap<String, BTreeSet<String>>,
     /// The types of the events that it may have written.
     events: BTreeSet<String>,
     /// The fields that its rules for reading name.
@@ -50,7 +50,7 @@ impl FormerVersions {
     }
 
     /// True if no state of this earlier version can have the field.
-    pub fn lacks_field(&self, version: u32, field: &str) -> bool {
+    pub(crate) fn lacks_field(&self, version: u32, field: &str) -> bool {
         if index::is_built_in(field) {
             return false;
         }
@@ -59,7 +59,7 @@ impl FormerVersions {
             let path = FieldPath::literal(own);
             own.is_empty() || field.is_within(&path) || path.is_within(&field)
         };
-        self.at(version).is_some_and(|declared| !declared.fields.iter().any(overlaps))
+        self.at(version).is_some_and(|declared| !declared.fields.keys().any(overlaps))
     }
 
     /// True if some earlier version lacks the field.
@@ -82,6 +82,22 @@ impl FormerVersions {
     }
 }
 
+impl Definition {
+    /// By state version, whether one of these fields was missing or had another type. An entry holds up to the next one.
+    pub fn changes_of(&self, fields: &[&str]) -> BTreeMap<u32, bool> {
+        let former = &self.former_versions;
+        let differs = |version: u32, declared: &Version, field: &str| {
+            let had_other_type = |types: &BTreeSet<String>| !types.is_subset(&types_of(self, field));
+            former.lacks_field(version, field) || declared.fields.get(field).is_some_and(had_other_type)
+        };
+        let earlier = former
+            .0
+            .iter()
+            .map(|(version, declared)| (*version, fields.iter().any(|field| differs(*version, declared, field))));
+        earlier.chain([(self.state_version, false)]).collect()
+    }
+}
+
 impl Version {
     fn of(definition: &Definition) -> Self {
         let schemas = definition.former_state_schemas().iter().chain([&definition.state]);
@@ -90,11 +106,17 @@ impl Version {
 
         let reading = definition.access.iter().filter(|rule| matches!(rule, Rule::Read { .. }));
         Self {
-            fields,
+            fields: fields.into_iter().map(|field| (field.clone(), types_of(definition, &field))).collect(),
             events: definition.events.keys().chain(definition.lineage.former_events.keys()).cloned().collect(),
             readers: reading.flat_map(|rule| rule.callers().fields()).cloned().collect(),
         }
     }
+}
+
+fn types_of(definition: &Definition, field: &str) -> BTreeSet<String> {
+    let types = TypedField::new(&definition.state, field).map_or_default(|field| field.types);
+    let named = [("boolean", types.boolean), ("number", types.number), ("text", types.text)];
+    named.into_iter().filter(|(_, is_held)| *is_held).map(|(name, _)| name.to_owned()).collect()
 }
 
 /// Adds the innermost fields of the value at `path`. A map stands for all its members.
@@ -119,9 +141,9 @@ mod tests {
     #[test]
     fn stored_versions_keep_their_meaning() {
         let stored = json!({
-            "1": { "fields": ["owner", "place.site", "tags"], "events": ["set"], "readers": ["owner"] },
-            "3": { "fields": ["owner"], "events": [], "readers": [] },
-            "4": { "fields": [""], "events": [], "readers": ["owner"] },
+            "1": { "fields": { "owner": ["text"], "place.site": ["number"], "tags": [] }, "events": ["set"], "readers": ["owner"] },
+            "3": { "fields": { "owner": ["text"] }, "events": [], "readers": [] },
+            "4": { "fields": { "": [] }, "events": [], "readers": ["owner"] },
         });
         let versions: FormerVersions = serde_json::from_value(stored.clone()).unwrap();
         assert_eq!(json!(versions), stored);

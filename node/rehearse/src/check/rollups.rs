@@ -58,7 +58,11 @@ pub(super) fn changes(
             ),
         };
         let has_earlier = after.script.is_some() && after.state_version > 0;
-        let limit = if has_earlier { ". The sums of earlier state versions stay as closed as they were" } else { "" };
+        let limit = if has_earlier {
+            ". They would get no sums of a state version that has hidden those events or fields"
+        } else {
+            ""
+        };
         found.push((format!("shown-sums/{name}"), text + limit));
     }
     found

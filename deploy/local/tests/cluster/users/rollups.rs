@@ -393,6 +393,18 @@ async fn earlier_versions_give_only_what_they_have_shown() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_condition_on_a_retyped_field_is_incomplete() {
+    let cluster = deployed(OTHERS).await;
+    report(&cluster, "meter/a", ["north", "7"], 1).await;
+
+    let members = r#"name: "meter", stateVersion: 1, migrate: (it) => ({ ...it, code: Number(it.code) }),
+        state: t.object({ site: t.string(), code: t.integer() }), initial: { site: "", code: 0 },"#;
+    deploy_with_consent(&cluster, edited(release(OTHERS), r#"name: "meter","#, members)).await;
+    assert!(is_complete(&cluster, "server", "meter/by-code", "&group=code").await);
+    assert!(!is_complete(&cluster, "server", "meter/by-code", "&where=code:eq:7").await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_new_label_keeps_the_history() {
     let cluster = deployed(ENERGY).await;
     report(&cluster, "meter/a", ["north", ""], 1).await;

@@ -3,14 +3,13 @@
 mod stored;
 mod visible;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use berth_node_entity::erased::Kind;
 use berth_node_entity::rollups::{self, Declared, Selection};
-use berth_node_entity::script::FormerVersions;
 use berth_node_storage::store;
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::Term;
@@ -40,8 +39,8 @@ pub struct Plan {
     pub(super) entity: Option<EntityKey>,
     /// The starts of the wanted periods.
     starts: Range<i64>,
-    /// For a read with conditions, the state version of a script, and those before it.
-    versions: Option<(u32, FormerVersions)>,
+    /// For a script, whether the fields of the conditions were different, from each of these state versions on.
+    changes: BTreeMap<u32, bool>,
     user: Option<EndUser>,
     /// The time at which the read gives up.
     until: BootInstant,
@@ -97,9 +96,9 @@ impl Plan {
             Since::Time(millis) => declared.calendar.start(ask.period, millis),
             Since::Last(count) => declared.calendar.start_of_last(ask.period, count.min(Since::LAST_MAX), ask.before),
         };
-        let script = kind.script().filter(|_| !ask.conditions.is_empty());
-        let versions = script.map(|script| (kind.state_version(), script.definition().former_versions.clone()));
-        Ok(Self { kind: kind.name(), declared, selection, entity, starts: first..ask.before, versions, user, until })
+        let filtered: Vec<&str> = selection.filtered_fields().collect();
+        let changes = kind.script().map_or_default(|script| script.definition().changes_of(&filtered));
+        Ok(Self { kind: kind.name(), declared, selection, entity, starts: first..ask.before, changes, user, until })
     }
 
     pub fn empty_series(&self) -> Series {
@@ -198,7 +197,7 @@ impl Plan {
                     if visible.is_some_and(|visible| !visible.has_version(*version)) {
                         scan.hidden.insert(*version);
                     }
-                    if scan.hidden.contains(version) || self.filters_by_later_field(*version) {
+                    if scan.hidden.contains(version) || self.filters_by_changed_field(*version) {
                         scan.series.complete_from_micros = scan.series.complete_from_micros.max(*written_micros);
                     }
                 }
@@ -213,10 +212,9 @@ impl Plan {
         Ok(scan)
     }
 
-    /// True if a condition names a field that the states of this version lacked, as after a renaming.
-    fn filters_by_later_field(&self, version: u32) -> bool {
-        let Some((_, former)) = self.versions.as_ref().filter(|(present, _)| version < *present) else { return false };
-        self.selection.filtered_fields().any(|field| former.lacks_field(version, field))
+    /// True if the conditions may miss groups of this state version, as after a renaming.
+    fn filters_by_changed_field(&self, version: u32) -> bool {
+        self.changes.range(..=version).next_back().is_some_and(|(_, has_changed)| *has_changed)
     }
 
     /// Adds the sums of a group, if the read wants it and its state version is not hidden.
