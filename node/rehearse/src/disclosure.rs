@@ -42,7 +42,8 @@ impl Conversion<'_> {
         let mut found = BTreeMap::new();
 
         for field in after.member_fields().intersection(&before.member_fields()) {
-            let (former, present) = (principals_at(old, before.stored_name(field)), principals_at(new, field));
+            let former = principals_at(old, before.stored_name(field));
+            let present = principals_at(new, field);
             if let Some(member) = present.difference(&former).next() {
                 found.insert(format!("{MEMBERS}{field}"), (*member).to_owned());
             }

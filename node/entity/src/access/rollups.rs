@@ -64,7 +64,8 @@ impl Access {
         rollup: &Definition,
         state_version: Option<u32>,
     ) -> bool {
-        let (declared, other) = (&self.adding.earlier.declared, self.other_version(state_version));
+        let declared = &self.adding.earlier.declared;
+        let other = self.other_version(state_version);
         let counts = |field: &str| other.is_none_or(|version| declared.has_read_rule_since(version, field));
         let fixed: Vec<_> = range.fixed.iter().copied().filter(|(field, _)| counts(field)).collect();
 

@@ -100,7 +100,8 @@ impl Scan {
     fn add_groups(&mut self) -> Result<(), Error> {
         let Self { series, ranges, ungrouped, hidden, source, .. } = self;
         let id = source.plan.declared.id;
-        let (plan, selection) = (&source.plan, &source.plan.selection);
+        let plan = &source.plan;
+        let selection = &plan.selection;
         let needs_only_totals = selection.is_total() && hidden.is_empty();
 
         for range in ranges.iter() {

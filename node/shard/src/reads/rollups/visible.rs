@@ -61,7 +61,8 @@ impl Visible {
             return *verdict;
         }
 
-        let (access, declared) = (&self.user.access, &self.plan.declared);
+        let access = &self.user.access;
+        let declared = &self.plan.declared;
         let rollup = &declared.definition;
         let (values, version) = declared.split(group);
         let is_present = self.present.as_ref().is_some_and(|present| {
