@@ -282,7 +282,7 @@ fn kinds_of(deployment: &Deployment, rust: &Registry) -> Result<Registry, Refusa
 fn check_cluster_version(manifest: &Manifest, committed: ClusterVersion) -> Result<(), Refusal> {
     for (kind, definition) in &manifest.kinds {
         let declarations = [
-            ("a rule with `shows`", definition.has_additions(), ClusterVersion::FIELDS_BY_READER),
+            ("a rule with `shows`", definition.calls_shows(), ClusterVersion::FIELDS_BY_READER),
             ("`orderedEndpoints`", !definition.ordered_endpoints.is_empty(), ClusterVersion::ORDERED_CALLS),
             ("`silence`", definition.silence.is_some(), ClusterVersion::OUTAGES),
             ("`rollups`", !definition.rollups.is_empty(), ClusterVersion::ROLLUPS),

@@ -182,8 +182,8 @@ pub(super) enum Rule {
     Read {
         who: Callers,
         /// The rule's additions to `shown_state` and `shown_events`, as the script has spelled them.
-        #[serde(default, skip_serializing_if = "Names::is_empty")]
-        shows: Names,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        shows: Option<Names>,
     },
     Delete {
         who: Callers,
@@ -446,14 +446,14 @@ impl Definition {
         earlier
     }
 
-    /// True if a rule for reading shows further fields or events.
-    pub fn has_additions(&self) -> bool {
-        self.additions().next().is_some()
+    /// True if the script calls `shows` on a rule, even to add nothing.
+    pub fn calls_shows(&self) -> bool {
+        self.access.iter().any(|rule| matches!(rule, Rule::Read { shows: Some(_), .. }))
     }
 
     fn additions(&self) -> impl Iterator<Item = (&Callers, &Names)> {
         self.access.iter().filter_map(|rule| match rule {
-            Rule::Read { who, shows } if !shows.is_empty() => Some((who, shows)),
+            Rule::Read { who, shows: Some(shows) } if !shows.is_empty() => Some((who, shows)),
             _ => None,
         })
     }
@@ -506,7 +506,8 @@ impl Definition {
         let who = Callers::who;
         let rule = |rule: &Rule| match rule {
             Rule::Run { commands, who: callers } => Allow::run(interned::texts(commands), who(callers)),
-            Rule::Read { who: callers, shows } => Allow::read(who(callers))
+            Rule::Read { who: callers, shows: None } => Allow::read(who(callers)),
+            Rule::Read { who: callers, shows: Some(shows) } => Allow::read(who(callers))
                 .shows_state(interned::texts(&shows.state))
                 .shows_events(interned::texts(&shows.events)),
             Rule::Delete { who: callers } => Allow::delete(who(callers)),

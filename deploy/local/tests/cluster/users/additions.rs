@@ -198,16 +198,17 @@ async fn additions_wait_for_the_cluster_version() {
     assert!(refusal.contains("has a rule with `shows`, which needs cluster version 24"), "{refusal}");
 
     for (name, members) in [
-        ("silence", "silence: '9s', due: () => null"),
-        ("orderedEndpoints", "endpoints: ['a'], orderedEndpoints: ['a']"),
-        ("rollups", "rollups: [{ name: 'a', events: ['went'], keep: { day: '7d' } }]"),
+        ("a rule with `shows`", "access: [allow.read('anyone').shows({})]"),
+        ("`silence`", "silence: '9s', due: () => null"),
+        ("`orderedEndpoints`", "endpoints: ['a'], orderedEndpoints: ['a']"),
+        ("`rollups`", "rollups: [{ name: 'a', events: ['went'], keep: { day: '7d' } }]"),
     ] {
         let source = format!(
-            "import {{ kind, t }} from 'berth'; kind({{ name: 'a', state: t.object({{}}), initial: {{}}, commands: {{ go: t.object({{}}) }}, \
+            "import {{ allow, kind, t }} from 'berth'; kind({{ name: 'a', state: t.object({{}}), initial: {{}}, commands: {{ go: t.object({{}}) }}, \
              events: {{ went: t.object({{}}) }}, decide: {{ go: () => ({{}}) }}, evolve: {{ went: () => {{}} }}, {members} }});"
         );
         let upload = Upload { modules: [("a.js".to_owned(), source)].into(), remove: Vec::new() };
         let refusal = cluster.gateways[0].deploy(upload).await.unwrap_err().to_string();
-        assert!(refusal.contains(&format!("has `{name}`, which needs cluster version 24")), "{refusal}");
+        assert!(refusal.contains(&format!("has {name}, which needs cluster version 24")), "{refusal}");
     }
 }
