@@ -1,5 +1,5 @@
 # A cluster of three nodes and two gateways behind nginx, on one machine, for trying it out:
-#   docker build --file deploy/image/Dockerfile --tag berth:0.8.0-dev .      (or deploy/image/build image && docker load --input berth.tar)
+#   docker build --file deploy/image/Dockerfile --tag berth:0.8.0 .      (or deploy/image/build image && docker load --input berth.tar)
 #   docker compose --file deploy/compose.yaml up --wait
 #   curl -H 'Content-Type: application/json' -d '{"by":1}' http://127.0.0.1:8080/v1/entities/counter/visits/add
 # The console is at http://127.0.0.1:8090/. The change feed, imports and queries need the two settings that are comments below.
@@ -8,7 +8,7 @@
 # network. For anything else use the chart in deploy/chart, which is closed by default.
 
 x-node: &node
-  image: ${BERTH_IMAGE:-berth:0.8.0-dev}
+  image: ${BERTH_IMAGE:-berth:0.8.0}
   entrypoint: [/bin/berth-node]
   networks: [cluster]
   restart: unless-stopped
@@ -36,7 +36,7 @@ x-node-environment: &node-environment
   # BERTH_INDEXES: '[{kind = "cart", on = ["status", "totalCents"]}]'
 
 x-gateway: &gateway
-  image: ${BERTH_IMAGE:-berth:0.8.0-dev}
+  image: ${BERTH_IMAGE:-berth:0.8.0}
   entrypoint: [/bin/berth-gateway]
   networks: [cluster]
   restart: unless-stopped

@@ -1,6 +1,6 @@
 # syntax=docker/dockerfile:1
 # The image of Berth: its four programs, statically linked, and their licences. From the root of the repository:
-#   docker build --file deploy/image/Dockerfile --tag berth:0.8.0-dev .
+#   docker build --file deploy/image/Dockerfile --tag berth:0.8.0 .
 # It runs as a user without rights, and with a read-only root; nodes write to /data only. The image of a release is faster, because it
 # comes from `deploy/image/build --pgo`.
 #

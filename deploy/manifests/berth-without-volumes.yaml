@@ -23,7 +23,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
 spec:
   podSelector:
     matchLabels:
@@ -54,7 +54,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
 spec:
   podSelector:
     matchLabels:
@@ -74,7 +74,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
 spec:
   maxUnavailable: 1
   selector:
@@ -92,7 +92,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
 spec:
   maxUnavailable: 1
   selector:
@@ -109,7 +109,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
 data:
   # How many nodes a first start waits for. Outside of the pods' template, so that scaling restarts no pod.
   expect: "3"
@@ -127,7 +127,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
 spec:
   type: ClusterIP
   selector:
@@ -149,7 +149,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
 spec:
   publishNotReadyAddresses: true
   selector:
@@ -168,7 +168,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -188,7 +188,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
 spec:
   replicas: 2
   selector:
@@ -263,7 +263,7 @@ spec:
             weight: 100
       containers:
         - name: gateway
-          image: berth:0.8.0-dev
+          image: berth:0.8.0
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-gateway]
           env:
@@ -352,7 +352,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
 spec:
   replicas: 3
   selector:
@@ -430,7 +430,7 @@ spec:
             weight: 100
       containers:
         - name: node
-          image: berth:0.8.0-dev
+          image: berth:0.8.0
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-node]
           env:

@@ -23,7 +23,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
 spec:
   podSelector:
     matchLabels:
@@ -54,7 +54,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
 spec:
   podSelector:
     matchLabels:
@@ -74,7 +74,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
 spec:
   maxUnavailable: 1
   selector:
@@ -92,7 +92,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
 spec:
   maxUnavailable: 1
   selector:
@@ -109,7 +109,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
   annotations:
     helm.sh/resource-policy: keep
 data:
@@ -129,7 +129,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
 spec:
   type: ClusterIP
   selector:
@@ -151,7 +151,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
 spec:
   publishNotReadyAddresses: true
   selector:
@@ -170,7 +170,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -190,7 +190,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
 spec:
   replicas: 2
   selector:
@@ -265,7 +265,7 @@ spec:
             weight: 100
       containers:
         - name: gateway
-          image: berth:0.8.0-dev
+          image: berth:0.8.0
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-gateway]
           env:
@@ -354,9 +354,9 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
   annotations:
-    checksum/pods: 050d3d9eb8840371c2a37e5728fbfa35256fdae8e85252e7a8e2bfb65d45ff18
+    checksum/pods: 9085d2c0129dee6d721ef942d25a9c0d8bb9ddc9b546dda3f9fa7a5481cb4d80
 spec:
   replicas: 3
   selector:
@@ -434,7 +434,7 @@ spec:
             weight: 100
       containers:
         - name: node
-          image: berth:0.8.0-dev
+          image: berth:0.8.0
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-node]
           env:

@@ -10,8 +10,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: connect
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   podSelector:
     matchLabels:
@@ -38,8 +38,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   podSelector:
     matchLabels:
@@ -83,8 +83,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   podSelector:
     matchLabels:
@@ -116,8 +116,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: connect
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   maxUnavailable: 1
   selector:
@@ -137,8 +137,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   maxUnavailable: 1
   selector:
@@ -159,8 +159,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   maxUnavailable: 1
   selector:
@@ -180,8 +180,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 data:
   # How many nodes a first start waits for. Outside of the pods' template, so that scaling restarts no pod.
   expect: "3"
@@ -202,8 +202,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: connect
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   selector:
     app.kubernetes.io/name: berth
@@ -224,8 +224,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: connect
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   selector:
     app.kubernetes.io/name: berth
@@ -246,8 +246,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   type: ClusterIP
   selector:
@@ -272,8 +272,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   publishNotReadyAddresses: true
   selector:
@@ -295,8 +295,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -319,8 +319,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: connect
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   replicas: 2
   selector:
@@ -407,7 +407,7 @@ spec:
             weight: 100
       containers:
         - name: connect
-          image: berth:0.8.0-dev
+          image: berth:0.8.0
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-connect, run]
           terminationMessagePolicy: FallbackToLogsOnError
@@ -487,8 +487,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   replicas: 2
   selector:
@@ -563,7 +563,7 @@ spec:
             weight: 100
       containers:
         - name: gateway
-          image: berth:0.8.0-dev
+          image: berth:0.8.0
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-gateway]
           env:
@@ -657,8 +657,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   replicas: 3
   selector:
@@ -736,7 +736,7 @@ spec:
             weight: 100
       containers:
         - name: node
-          image: berth:0.8.0-dev
+          image: berth:0.8.0
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-node]
           env:
@@ -859,8 +859,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: test
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
@@ -878,7 +878,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: status
-      image: berth:0.8.0-dev
+      image: berth:0.8.0
       imagePullPolicy: IfNotPresent
       command: [/bin/berth, status, --check, --url, "http://berth-admin:8090", --token-file, /etc/berth/keys/admin-key]
       env:

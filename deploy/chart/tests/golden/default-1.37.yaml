@@ -10,8 +10,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   podSelector:
     matchLabels:
@@ -45,8 +45,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   podSelector:
     matchLabels:
@@ -69,8 +69,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   maxUnavailable: 1
   selector:
@@ -91,8 +91,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   maxUnavailable: 1
   selector:
@@ -113,8 +113,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: secrets
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
   annotations:
     helm.sh/resource-policy: keep
 type: Opaque
@@ -144,8 +144,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: secrets
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
   annotations:
     helm.sh/resource-policy: keep
 type: Opaque
@@ -164,8 +164,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
   annotations:
     helm.sh/resource-policy: keep
 data:
@@ -188,8 +188,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   type: ClusterIP
   selector:
@@ -214,8 +214,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   publishNotReadyAddresses: true
   selector:
@@ -237,8 +237,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -261,8 +261,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   replicas: 2
   selector:
@@ -337,7 +337,7 @@ spec:
             weight: 100
       containers:
         - name: gateway
-          image: berth:0.8.0-dev
+          image: berth:0.8.0
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-gateway]
           env:
@@ -429,10 +429,10 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
   annotations:
-    checksum/pods: 050d3d9eb8840371c2a37e5728fbfa35256fdae8e85252e7a8e2bfb65d45ff18
+    checksum/pods: 9085d2c0129dee6d721ef942d25a9c0d8bb9ddc9b546dda3f9fa7a5481cb4d80
 spec:
   replicas: 3
   selector:
@@ -510,7 +510,7 @@ spec:
             weight: 100
       containers:
         - name: node
-          image: berth:0.8.0-dev
+          image: berth:0.8.0
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-node]
           env:
@@ -618,8 +618,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: test
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
@@ -637,7 +637,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: status
-      image: berth:0.8.0-dev
+      image: berth:0.8.0
       imagePullPolicy: IfNotPresent
       command: [/bin/berth, status, --check, --url, "http://berth-admin:8090", --token-file, /etc/berth/keys/admin-key]
       env:

@@ -10,9 +10,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.8.0-dev
+    helm.sh/chart: berth-0.8.0
 spec:
   podSelector:
     matchLabels:
@@ -56,9 +56,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.8.0-dev
+    helm.sh/chart: berth-0.8.0
 spec:
   podSelector:
     matchLabels:
@@ -90,9 +90,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.8.0-dev
+    helm.sh/chart: berth-0.8.0
 spec:
   maxUnavailable: 1
   selector:
@@ -113,9 +113,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.8.0-dev
+    helm.sh/chart: berth-0.8.0
 spec:
   maxUnavailable: 1
   selector:
@@ -136,9 +136,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: secrets
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.8.0-dev
+    helm.sh/chart: berth-0.8.0
 type: Opaque
 stringData:
   cluster-id: "example"
@@ -171,9 +171,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: secrets
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.8.0-dev
+    helm.sh/chart: berth-0.8.0
 type: Opaque
 stringData:
   api-key: "example-of-an-api-key-01"
@@ -190,9 +190,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.8.0-dev
+    helm.sh/chart: berth-0.8.0
 data:
   # How many nodes a first start waits for. Outside of the pods' template, so that scaling restarts no pod.
   expect: "5"
@@ -213,9 +213,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.8.0-dev
+    helm.sh/chart: berth-0.8.0
 spec:
   type: LoadBalancer
   loadBalancerSourceRanges: ["203.0.113.0/24"]
@@ -242,9 +242,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.8.0-dev
+    helm.sh/chart: berth-0.8.0
 spec:
   publishNotReadyAddresses: true
   selector:
@@ -266,9 +266,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.8.0-dev
+    helm.sh/chart: berth-0.8.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -292,9 +292,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.8.0-dev
+    helm.sh/chart: berth-0.8.0
   annotations:
     traefik.ingress.kubernetes.io/service.serversscheme: https
 spec:
@@ -319,9 +319,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.8.0-dev
+    helm.sh/chart: berth-0.8.0
 spec:
   selector:
     matchLabels:
@@ -509,9 +509,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.8.0-dev
+    helm.sh/chart: berth-0.8.0
 spec:
   replicas: 5
   selector:
@@ -772,9 +772,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.8.0-dev
+    helm.sh/chart: berth-0.8.0
 spec:
   scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: berth-gateways}
   minReplicas: 2
@@ -796,9 +796,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.8.0-dev
+    helm.sh/chart: berth-0.8.0
   annotations:
     alb.ingress.kubernetes.io/backend-protocol: HTTPS
     alb.ingress.kubernetes.io/healthcheck-path: /readyz
@@ -841,9 +841,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.8.0-dev
+    helm.sh/chart: berth-0.8.0
   annotations:
     nginx.ingress.kubernetes.io/backend-protocol: GRPCS
     nginx.ingress.kubernetes.io/proxy-body-size: 2m
@@ -913,9 +913,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.8.0-dev
+    helm.sh/chart: berth-0.8.0
 spec:
   parentRefs:
     - group: gateway.networking.k8s.io
@@ -952,9 +952,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.8.0-dev
+    helm.sh/chart: berth-0.8.0
 spec:
   parentRefs:
     - group: gateway.networking.k8s.io
@@ -1001,9 +1001,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: monitoring
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.8.0-dev
+    helm.sh/chart: berth-0.8.0
 spec:
   groups:
     - name: berth
@@ -1487,9 +1487,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: monitoring
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.8.0-dev
+    helm.sh/chart: berth-0.8.0
     release: prometheus
 spec:
   selector:
@@ -1512,9 +1512,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: test
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.8.0-dev
+    helm.sh/chart: berth-0.8.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation

@@ -10,8 +10,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   podSelector:
     matchLabels:
@@ -63,8 +63,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   podSelector:
     matchLabels:
@@ -102,8 +102,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   maxUnavailable: 1
   selector:
@@ -124,8 +124,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   maxUnavailable: 1
   selector:
@@ -146,8 +146,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 automountServiceAccountToken: false
 ---
 # Source: berth/templates/nodes.yaml
@@ -161,8 +161,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 data:
   # How many nodes a first start waits for. Outside of the pods' template, so that scaling restarts no pod.
   expect: "5"
@@ -183,8 +183,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   type: ClusterIP
   selector:
@@ -209,8 +209,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   publishNotReadyAddresses: true
   selector:
@@ -232,8 +232,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
   annotations:
     example.com/hostname: berth-nodes.eu-west.example.internal
 spec:
@@ -259,8 +259,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
   annotations:
     traefik.ingress.kubernetes.io/service.serversscheme: h2c
 spec:
@@ -285,8 +285,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   replicas: 2
   selector:
@@ -366,7 +366,7 @@ spec:
             weight: 100
       containers:
         - name: gateway
-          image: berth:0.8.0-dev
+          image: berth:0.8.0
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-gateway]
           env:
@@ -473,8 +473,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   replicas: 2
   selector:
@@ -554,7 +554,7 @@ spec:
             weight: 100
       containers:
         - name: node
-          image: berth:0.8.0-dev
+          image: berth:0.8.0
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-node]
           env:
@@ -689,8 +689,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   parentRefs:
     - group: gateway.networking.k8s.io
@@ -726,8 +726,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   selector:
     matchLabels:
@@ -749,8 +749,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   hosts: [berth]
   http:
@@ -772,8 +772,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   hosts: [berth-grpc]
   http:
@@ -794,8 +794,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: test
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
     istio.io/dataplane-mode: none
     sidecar.istio.io/inject: "false"
   annotations:
@@ -815,7 +815,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: status
-      image: berth:0.8.0-dev
+      image: berth:0.8.0
       imagePullPolicy: IfNotPresent
       command: [/bin/berth, status, --check, --url, "http://berth-admin:8090", --token-file, /etc/berth/keys/admin-key]
       env:

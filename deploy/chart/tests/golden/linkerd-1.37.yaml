@@ -10,8 +10,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   podSelector:
     matchLabels:
@@ -45,8 +45,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   podSelector:
     matchLabels:
@@ -71,8 +71,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: replicate
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   podSelector:
     matchLabels:
@@ -96,8 +96,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   maxUnavailable: 1
   selector:
@@ -118,8 +118,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   maxUnavailable: 1
   selector:
@@ -140,8 +140,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 automountServiceAccountToken: false
 ---
 # Source: berth/templates/mesh.yaml
@@ -156,8 +156,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: replicate
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 automountServiceAccountToken: false
 ---
 # Source: berth/templates/nodes.yaml
@@ -171,8 +171,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 data:
   # How many nodes a first start waits for. Outside of the pods' template, so that scaling restarts no pod.
   expect: "3"
@@ -193,8 +193,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   type: ClusterIP
   selector:
@@ -219,8 +219,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   publishNotReadyAddresses: true
   selector:
@@ -242,8 +242,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -267,8 +267,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: replicate
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   selector:
     app.kubernetes.io/name: berth
@@ -288,8 +288,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   replicas: 2
   selector:
@@ -372,7 +372,7 @@ spec:
             weight: 100
       containers:
         - name: gateway
-          image: berth:0.8.0-dev
+          image: berth:0.8.0
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-gateway]
           env:
@@ -486,8 +486,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   replicas: 3
   selector:
@@ -567,7 +567,7 @@ spec:
             weight: 100
       containers:
         - name: node
-          image: berth:0.8.0-dev
+          image: berth:0.8.0
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-node]
           env:
@@ -686,9 +686,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: replicate
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
     berth/peer: asia
-    helm.sh/chart: berth-0.8.0-dev
+    helm.sh/chart: berth-0.8.0
 spec:
   # A second pod would only repeat the work. While there is none, the peer keeps its changes.
   replicas: 1
@@ -773,7 +773,7 @@ spec:
             weight: 100
       containers:
         - name: replicate
-          image: berth:0.8.0-dev
+          image: berth:0.8.0
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-connect, replicate]
           args:
@@ -841,9 +841,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: replicate
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
     berth/peer: us
-    helm.sh/chart: berth-0.8.0-dev
+    helm.sh/chart: berth-0.8.0
 spec:
   # A second pod would only repeat the work. While there is none, the peer keeps its changes.
   replicas: 1
@@ -928,7 +928,7 @@ spec:
             weight: 100
       containers:
         - name: replicate
-          image: berth:0.8.0-dev
+          image: berth:0.8.0
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-connect, replicate]
           args:
@@ -1001,8 +1001,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: monitoring
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   selector:
     matchLabels:
@@ -1031,8 +1031,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: test
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
@@ -1051,7 +1051,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: status
-      image: berth:0.8.0-dev
+      image: berth:0.8.0
       imagePullPolicy: IfNotPresent
       command: [/bin/berth, status, --check, --url, "https://berth-admin.default.svc:8090", --ca-file, /etc/berth/admin/ca.crt, --token-file, /etc/berth/keys/admin-key]
       env:

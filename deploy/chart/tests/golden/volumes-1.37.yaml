@@ -10,8 +10,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   podSelector:
     matchLabels:
@@ -45,8 +45,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   podSelector:
     matchLabels:
@@ -69,8 +69,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   maxUnavailable: 1
   selector:
@@ -91,8 +91,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   maxUnavailable: 1
   selector:
@@ -112,8 +112,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
   annotations:
     helm.sh/resource-policy: keep
 data:
@@ -136,8 +136,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   type: ClusterIP
   selector:
@@ -162,8 +162,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   publishNotReadyAddresses: true
   selector:
@@ -185,8 +185,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -209,8 +209,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
 spec:
   replicas: 2
   selector:
@@ -285,7 +285,7 @@ spec:
             weight: 100
       containers:
         - name: gateway
-          image: berth:0.8.0-dev
+          image: berth:0.8.0
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-gateway]
           env:
@@ -393,10 +393,10 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
   annotations:
-    checksum/pods: 4422c78b2855cd12e0b553fee7be7c077fa023a0d09a9a2f58ed1bee047baff6
+    checksum/pods: 56b3b2cea6aaa3262b34ba82ff6462b6a38113ad9cbca19f56a18bb9e1788115
 spec:
   replicas: 3
   selector:
@@ -475,7 +475,7 @@ spec:
             weight: 100
       containers:
         - name: node
-          image: berth:0.8.0-dev
+          image: berth:0.8.0
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-node]
           env:
@@ -593,8 +593,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: test
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.8.0-dev
-    helm.sh/chart: berth-0.8.0-dev
+    app.kubernetes.io/version: 0.8.0
+    helm.sh/chart: berth-0.8.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
@@ -612,7 +612,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: status
-      image: berth:0.8.0-dev
+      image: berth:0.8.0
       imagePullPolicy: IfNotPresent
       command: [/bin/berth, status, --check, --url, "http://berth-admin:8090", --token-file, /etc/berth/keys/admin-key]
       env:
