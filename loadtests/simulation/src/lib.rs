@@ -132,24 +132,17 @@ pub mod watch;
 pub mod world;
 
 mod model;
+mod watchdog;
 
 use std::panic::{self, AssertUnwindSafe};
-use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::mpsc;
 use std::thread;
-use std::time::Duration;
 
-use berth_shared::seam::Seams;
 use plan::Plan;
 use run::Report;
 
-/// Limit on the CPU time of this process during a run, which needs some seconds of it. Wall time would depend on the machine's
-/// other load.
-const TIMEOUT: Duration = Duration::from_secs(240);
-/// Limit on the wall time of a run, which ends a deadlock.
-const LASTS_MAX: Duration = Duration::from_mins(20);
-/// A large cluster gets this multiple of both limits. Replacing 100 nodes takes up to two hours of CPU time.
+/// A large cluster gets this multiple of the limit on CPU time. Replacing 100 nodes takes up to two hours of it.
 const LARGE_FACTOR: u32 = 60;
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// Large enough for deeply nested polls of unoptimised code.
 const STACK_BYTES: usize = 32 << 20;
 
@@ -163,7 +156,6 @@ pub fn simulate_plan(plan: Plan, keeps_trace: bool) -> Result<Report, String> {
     let (sender, receiver) = mpsc::channel();
     let name = format!("seed {}", plan.seed);
     let factor = if plan.large.is_some() { LARGE_FACTOR } else { 1 };
-    let (work_max, time_max) = (factor * TIMEOUT, factor * LASTS_MAX);
     let run = move || {
         let report = panic::catch_unwind(AssertUnwindSafe(|| run::run(&plan, keeps_trace)));
         // Fails if the caller no longer waits, because the run took too long.
@@ -172,33 +164,11 @@ pub fn simulate_plan(plan: Plan, keeps_trace: bool) -> Result<Report, String> {
     #[expect(clippy::disallowed_methods, reason = "the simulation's own thread is outside of what is simulated")]
     let running = thread::Builder::new().name(name).stack_size(STACK_BYTES).spawn(run);
     running.map_err(|error| error.to_string())?;
-    match wait(&receiver, work_max, time_max) {
-        Some(Ok(report)) => Ok(report),
-        Some(Err(panic)) => {
-            let message = panic.downcast_ref::<String>().cloned();
-            let message = message.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-            Err(format!("panicked: {}", message.unwrap_or_default()))
-        }
-        None => Err(format!(
-            "no end after {work_max:?} of work or {time_max:?}: tasks that never wait, or threads that wait for each other"
-        )),
-    }
-}
-
-/// Waits for the result of a run, within the limits on CPU and wall time.
-fn wait<T>(receiver: &mpsc::Receiver<T>, work_max: Duration, time_max: Duration) -> Option<T> {
-    let clock = Seams::system().clock;
-    let (begun, worked) = (clock.now(), clock.processor_time());
-    loop {
-        match receiver.recv_timeout(LOOK_INTERVAL) {
-            Ok(received) => return Some(received),
-            Err(RecvTimeoutError::Disconnected) => return None,
-            Err(RecvTimeoutError::Timeout) => {}
-        }
-        if clock.processor_time().saturating_sub(worked) > work_max || clock.now().since(begun) > time_max {
-            return None;
-        }
-    }
+    watchdog::wait(&receiver, factor)?.map_err(|panic| {
+        let message = panic.downcast_ref::<String>().cloned();
+        let message = message.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
+        format!("panicked: {}", message.unwrap_or_default())
+    })
 }
 
 /// The command that runs a seed again.
