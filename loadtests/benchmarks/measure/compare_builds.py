@@ -8,6 +8,7 @@ and their workers for scripts, until the stores are flushed. In the end, the ent
 
 import argparse
 import json
+import math
 import os
 import shutil
 import subprocess
@@ -17,7 +18,7 @@ from collections import Counter, defaultdict
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
-from statistics import median
+from statistics import mean, median, stdev
 from typing import NamedTuple
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
@@ -30,6 +31,8 @@ from harness import TARGET
 # The first build's capacity is its rate of writes over this many connections.
 CAPACITY_CONNECTIONS = 64
 PROFILE_SECONDS = 3
+# With fewer rounds, a confidence interval would look more certain than it is.
+POOLED_ROUNDS_MIN = 5
 # The loads that can arrive at random, with their options for `berth-bench arrivals`.
 ARRIVING = {"writes": [], "script": ["--kind", "tally"]}
 SCRIPT = """
@@ -169,10 +172,12 @@ def figures_of(words: list[object]) -> dict[str, int]:
     return json.loads(subprocess.run(list(map(str, words)), stdout=subprocess.PIPE, text=True, check=True).stdout.splitlines()[-1])
 
 
-def cases_for(first: Contender, options: argparse.Namespace) -> list[Case]:
+def cases_for(contenders: list[Contender], options: argparse.Namespace) -> list[Case]:
     cases = [Case(f"{load}, {count}", load, connections=count) for load in options.loads for count in options.connections]
     for load in filter(ARRIVING.__contains__, options.loads if options.arrivals else []):
-        capacity = median(first.measure(Case("", load, CAPACITY_CONNECTIONS), 0, options).per_second for _ in range(3))
+        # All builds get these turns, or only the first would have grown its memory and files before the rounds.
+        turns = [[contender.measure(Case("", load, CAPACITY_CONNECTIONS), 0, options) for contender in contenders] for _ in range(3)]
+        capacity = median(first.per_second for first, *_ in turns)
         print(f"The first build's capacity for the load {load} is {capacity:,.0f} a second.\n", flush=True)
         cases += [Case(f"{load}, arriving at {share} %", load, rate=max(1, round(capacity * share / 100))) for share in options.arrivals]
     return cases
@@ -185,8 +190,30 @@ def ratio(own: list[Measured], other: list[Measured], figure: str) -> str:
     return f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
 
 
+def pooled_ratio(pairs: list[tuple[Measured, Measured]], figure: str) -> str:
+    """The geometric mean of the ratios, and two standard errors to either side."""
+    logarithms = [math.log(getattr(one, figure) / getattr(two, figure)) for one, two in pairs]
+    middle, margin = mean(logarithms), 2 * stdev(logarithms) / math.sqrt(len(logarithms))
+    return f"{math.exp(middle):.2f} ({math.exp(middle - margin):.2f} to {math.exp(middle + margin):.2f})"
+
+
+def print_pooled(contenders: list[Contender], cases: list[Case], rounds: dict[tuple[Case, int], list[Measured]]) -> None:
+    """One stall decides the p99 of a turn, so only the turns of all loads together show a small difference."""
+    print("\nAll turns together, as geometric means of the ratios to the first build, with their 95 % confidence intervals:\n")
+    print("| clients | build | requests/s | processor time | p50 | p99 |\n| --- | --- |" + " ---: |" * 4)
+    groups: dict[str, list[Case]] = defaultdict(list)
+    for case in cases:
+        groups["arriving" if case.rate else f"{case.connections} waiting"].append(case)
+
+    for name, group in groups.items():
+        for place, contender in enumerate(contenders[1:], start=1):
+            pairs = [pair for case in group for pair in zip(rounds[case, place], rounds[case, 0], strict=True)]
+            cells = [pooled_ratio(pairs, figure) for figure in ("per_second", "processor_micros", "p50_ms", "p99_ms")]
+            print(f"| {' | '.join([name, contender.name, *cells])} |", flush=True)
+
+
 def compare(contenders: list[Contender], options: argparse.Namespace) -> None:
-    cases = cases_for(contenders[0], options)
+    cases = cases_for(contenders, options)
     rounds: dict[tuple[Case, int], list[Measured]] = defaultdict(list)
     for number in range(options.rounds):
         for case in cases:
@@ -209,6 +236,8 @@ def compare(contenders: list[Contender], options: argparse.Namespace) -> None:
             cells += [f"{middle.p50_ms:.2f}", f"{middle.p99_ms:.1f}", ratio(own, first, "p99_ms")]
             cells += [f"{middle.records_per_entry:.1f}" if middle.records_per_entry else "", str(sum(each.refused for each in own))]
             print(f"| {' | '.join(cells)} |", flush=True)
+    if len(contenders) > 1 and options.rounds >= POOLED_ROUNDS_MIN:
+        print_pooled(contenders, cases, rounds)
 
 
 def build_of(text: str) -> Build:
@@ -225,7 +254,7 @@ def read_options() -> argparse.Namespace:
     text = "hot writes to one counter, and script to counters in TypeScript; the commands of family change three entities of one tenant, "
     text += "and those of tenants do so among 100 tenants (default: reads writes hot)"
     parser.add_argument("--loads", nargs="+", choices=list(LOADS), default=["reads", "writes", "hot"], help=text)
-    parser.add_argument("--connections", nargs="+", type=int, default=[1, 64], help="(default: 1 64)")
+    parser.add_argument("--connections", nargs="*", type=int, default=[1, 64], help="(default: 1 64; none for only --arrivals)")
     text = "also send writes and script at random moments, without waiting for answers, at these shares of the first build's capacity"
     parser.add_argument("--arrivals", nargs="+", type=int, default=[], metavar="PERCENT", help=text)
     parser.add_argument("--fsync-delay", type=float, default=0, metavar="MS", help="added to each fsync; needs a C compiler")
@@ -242,6 +271,8 @@ def read_options() -> argparse.Namespace:
 
     if min(options.rounds, options.seconds, *options.connections, *options.arrivals) < 1 or options.fsync_delay < 0:
         parser.error("--rounds, --seconds, --connections and --arrivals must be above 0, and --fsync-delay must not be negative")
+    if not options.connections and not options.arrivals:
+        parser.error("--connections needs a number, unless --arrivals is given")
     if options.floor and needs_scripts(options):
         parser.error("the floor has no scripts, so with --floor choose --loads among reads, writes and hot")
     if options.arrivals and not ARRIVING.keys() & options.loads:
